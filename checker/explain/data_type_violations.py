@@ -29,26 +29,26 @@ _OPPOSITE = {"acquire": "release", "release": "acquire"}
 
 
 def diagnose_data_type_violation(
-    model: Model, impossible: Op, prefix: Sequence[Op], all_ops: Sequence[Op]
+    model: Model, impossible_op: Op, prefix: Sequence[Op], all_ops: Sequence[Op]
 ) -> Diagnosis | None:
     """Explains a violation in a queue, stack, set, counter, lock or ID generator by a rule of that data type.
 
-    `impossible` is the operation that cannot be linearized, and `prefix` is the history up to its return. `all_ops`
+    `impossible_op` is the operation that cannot be linearized, and `prefix` is the history up to its return. `all_ops`
     holds all operations on the object, including later and failed ones. Returns None for other models, and if no simple
     rule explains the violation.
     """
     if isinstance(model, ElementContainer):
-        return _diagnose_queue_or_stack(model, impossible, prefix, all_ops)
+        return _diagnose_queue_or_stack(model, impossible_op, prefix, all_ops)
     if isinstance(model, GrowOnlySet):
-        return _diagnose_grow_only_set(model, impossible, prefix, all_ops)
+        return _diagnose_grow_only_set(model, impossible_op, prefix, all_ops)
     if isinstance(model, Counter):
-        return _diagnose_counter(model, impossible, prefix)
+        return _diagnose_counter(model, impossible_op, prefix)
     if isinstance(model, Mutex):
-        return _diagnose_mutex(impossible, prefix)
+        return _diagnose_mutex(impossible_op, prefix)
     if isinstance(model, OwnerLock | FencingLock):
-        return _diagnose_owned_lock(model, impossible, prefix)
+        return _diagnose_owned_lock(model, impossible_op, prefix)
     if isinstance(model, UniqueIds):
-        return _diagnose_duplicate_id(impossible, prefix)
+        return _diagnose_duplicate_id(impossible_op, prefix)
     return None
 
 
@@ -83,7 +83,7 @@ def _diagnose_queue_or_stack(
     takes = {freeze(op.result): op for op in evidence if op.f == model.takes and not model.is_empty_response(op)}
     has_indeterminate_take = any(op.f == model.takes and op.returned is None for op in prefix)
     if has_indeterminate_take and any(freeze(op.value) not in takes for op in puts):
-        # Give up: the message would say that an element was never removed, but a timed-out removal may have removed it.
+        # A timed-out removal may have removed the element, so the message must not claim that it was never removed.
         return None
 
     contents = text_formatting.join_first_few(
@@ -124,7 +124,10 @@ def _diagnose_unexpected_element(
 
 
 def _diagnose_uninserted_element(model: ElementContainer, impossible: Op, all_ops: Sequence[Op]) -> Diagnosis:
-    """Explains a removed element that was not inserted before: its put failed, came later, or does not exist."""
+    """Explains a dequeue or pop of an element that had not been inserted.
+
+    The enqueue or push of that element either failed, started too late, or does not exist.
+    """
     element = freeze(impossible.result)
     end = impossible.returned or 0
     all_puts = [op for op in all_ops if op.f == model.puts]

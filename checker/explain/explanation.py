@@ -95,7 +95,7 @@ class InvalidObject(NamedTuple):
 
 
 def add_explanation_to_verdict(
-    verdict: Verdict, model: Model, invalid: Mapping[Hashable, InvalidObject], meter: BudgetMeter
+    verdict: Verdict, model: Model, invalid_objects: Mapping[Hashable, InvalidObject], meter: BudgetMeter
 ) -> None:
     """Fills in the verdict with an explanation of the worst violation, or of the earliest among equally bad ones.
 
@@ -104,16 +104,16 @@ def add_explanation_to_verdict(
     explain_meter = _make_explanation_meter(meter)
     try:
         model = make_caching_model(model, explain_meter)
-        violations = _find_worst_violation_per_object(model, invalid, explain_meter)
+        violations = _find_worst_violation_per_object(model, invalid_objects, explain_meter)
         try:
-            _explain_worst_object(verdict, model, invalid, violations, explain_meter)
+            _explain_worst_object(verdict, model, invalid_objects, violations, explain_meter)
         except OutOfBudgetError:
             verdict.explanation += " The budget was too small to say why."
-        _add_weaker_guarantees(verdict, model, invalid, violations)
+        _add_weaker_guarantees(verdict, model, invalid_objects, violations)
     except Exception as error:  # noqa: BLE001 - any bug in this package or in a user-defined model
         description = f"{type(error).__name__}: {error}"
         if verdict.key is None:
-            verdict.key = next(iter(invalid))
+            verdict.key = next(iter(invalid_objects))
         verdict.warnings = [*verdict.warnings, f"the violation is proved, but explaining it failed with {description}"]
         verdict.explanation = verdict.explanation or f"It is not linearizable; no explanation: {description}."
     verdict.reason = verdict.explanation
@@ -259,7 +259,7 @@ def _explain_from_window(
 def _explain_from_all_operations(
     verdict: Verdict, model: Model, failure: FirstFailure, ops_by_key: _OpsByKey, meter: BudgetMeter
 ) -> None:
-    """Explains the failure of an object of any model using all operations on it."""
+    """Explains a violation by analyzing all operations on the object. This works for any model."""
     all_ops = ops_by_key[failure.key]
     if isinstance(failure.outcome_before, Valid):
         with contextlib.suppress(OutOfBudgetError):
@@ -310,7 +310,7 @@ def _core_from_diagnosis(
 
 
 def _core_from_evidence(model: Model, failure: FirstFailure, meter: BudgetMeter) -> MinimalCore | None:
-    # The writers of the values in the evidence can be found only if the model declares the effect of every operation.
+    # Finding the write of each value requires `Model.effect` to describe every operation.
     if not failure.evidence or any(model.effect(op) is None for op in failure.prefix):
         return None
     candidates = minimal_counterexample.add_writers_of_required_values(model, failure, failure.evidence)
@@ -354,10 +354,9 @@ def _store_analysis_in_verdict(
 
 
 def _refine_diagnosis(model: Model, impossible: Op, diagnosis: Diagnosis, object_rule: str) -> Diagnosis:
-    """Relabels the first violation as a lost update or a stale read, if the object's whole history shows that.
+    """Relabels the diagnosis as a lost update or a stale read, if the object's full history shows that it is one.
 
-    `object_rule` is the most severe kind of violation in that history. A more specific diagnosis is not replaced by
-    "stale read".
+    `object_rule` is the most severe kind of violation in the full history. "Stale read" only replaces a vague label.
     """
     if object_rule == rules.LOST:
         reason = diagnosis.reason
@@ -391,7 +390,10 @@ def _add_weaker_guarantees(
 
 
 def _store_prefix_from_witness(verdict: Verdict, model: Model, order: Sequence[Op], recorded: Sequence[Op]) -> None:
-    """Stores the end of `order`, a linearization of the operations before the failure, in the verdict."""
+    """Stores in the verdict the last few operations that could be linearized before the violation.
+
+    `order` is a linearization of the history before the violation.
+    """
     state: State | None = model.init
     for op in order[:-_MAX_REPORTED_OPS]:
         state = model.step(state, op)

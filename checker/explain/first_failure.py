@@ -53,8 +53,8 @@ class FirstFailure(NamedTuple):
         return isinstance(self.outcome_before, Valid)
 
 
-def truncate_history_at(model: Model, operations: Sequence[Op], end: int) -> list[Op]:
-    """Returns the operations as they were known just after the event at position `end`.
+def truncate_history_at(model: Model, operations: Sequence[Op], end_position: int) -> list[Op]:
+    """Returns the operations as they were known just after the event at position `end_position`.
 
     Updates that were still in flight become indeterminate, and reads that were in flight are dropped. A dequeue that
     later finds nothing does not count as a read here, because it could still take an element while it is in flight.
@@ -62,9 +62,9 @@ def truncate_history_at(model: Model, operations: Sequence[Op], end: int) -> lis
     """
     prefix = []
     for op in operations:
-        if op.invoked > end:
+        if op.invoked > end_position:
             continue
-        if op.returned is None or op.returned <= end:
+        if op.returned is None or op.returned <= end_position:
             prefix.append(op)
         elif op.type != FAIL:
             pending = make_op_indeterminate(op)
@@ -142,14 +142,14 @@ def bisect_first_non_linearizable_return(
 
 
 def build_failure_at_position(
-    model: Model, key: Hashable, operations: Sequence[Op], end: int, meter: BudgetMeter
+    model: Model, key: Hashable, operations: Sequence[Op], end_position: int, meter: BudgetMeter
 ) -> FirstFailure:
-    """Builds the `FirstFailure` of a history that is already known to become non-linearizable at position `end`."""
+    """Builds the `FirstFailure` of a history that is known to become non-linearizable at `end_position`."""
     relevant = [op for op in operations if can_affect_verdict(model, op)]
     outcome_before = algorithms.check_object_linearizability(
-        model, truncate_history_at(model, relevant, end - 1), meter
+        model, truncate_history_at(model, relevant, end_position - 1), meter
     )
-    return _build_failure(model, key, relevant, end, (), outcome_before)
+    return _build_failure(model, key, relevant, end_position, (), outcome_before)
 
 
 def _build_failure(
@@ -159,7 +159,8 @@ def _build_failure(
     prefix = truncate_history_at(model, relevant, end)
     in_prefix = {op.invoked for op in prefix}
     if not all(op.invoked in in_prefix and (op.returned or 0) <= end for op in evidence):
-        evidence = ()  # These operations were blamed in a longer prefix, and may prove nothing about this shorter one.
+        # The operations in `evidence` are not all complete in this prefix, so they may prove nothing about it.
+        evidence = ()
     return FirstFailure(key, relevant, impossible, prefix, tuple(evidence), outcome_before)
 
 

@@ -38,21 +38,23 @@ _MAX_OBJECTS = 16
 _OpsByKey = Mapping[Hashable, Sequence[Op]]
 
 
-def suggest_initial_value(model: Model, failure: FirstFailure, invalid: _OpsByKey, meter: BudgetMeter) -> str | None:
+def suggest_initial_value(
+    model: Model, failure: FirstFailure, invalid_objects: _OpsByKey, meter: BudgetMeter
+) -> str | None:
     """Returns a hint about `--init` if another initial value makes the invalid objects valid, and None otherwise."""
     if not is_builtin_model(model) or isinstance(model, UnknownInitModel):
         return None
-    sample = sorted(invalid.values(), key=len)[:_MAX_OBJECTS]
+    sample = sorted(invalid_objects.values(), key=len)[:_MAX_OBJECTS]
     if isinstance(model, Versioned | ResultCheckingModel):
         other = _make_model_with_unknown_initial_value(model, failure)
         if other is not None and _are_all_objects_valid(other, sample, meter):
             return "Another initial value would explain this. If the store did not start empty, use --init unknown."
         return None
 
-    subject = _describe_rechecked_objects(invalid, len(sample))
-    # The class is called with the same arguments that `make_model` passes to it.
+    subject = _describe_rechecked_objects(invalid_objects, len(sample))
+    # Every built-in model class can be constructed from an initial value and a name, as in `make_model`.
     model_class: Callable[..., Model] = type(model)
-    candidates = list(_guess_initial_values(model, failure, invalid))
+    candidates = list(_guess_initial_values(model, failure, invalid_objects))
     for value in candidates:
         other = model_class(value, name=model.name)
         text = json.dumps(value, default=str)
@@ -65,7 +67,7 @@ def suggest_initial_value(model: Model, failure: FirstFailure, invalid: _OpsByKe
                 f"With the initial value {format_frozen_value(freeze(value))} {subject} would be linearizable. "
                 f"If that was the initial value, use --init {shlex.quote(text)}."
             )
-    may_differ_by_key = bool(candidates) and len(invalid) > 1
+    may_differ_by_key = bool(candidates) and len(invalid_objects) > 1
     if (
         may_differ_by_key
         and isinstance(model, Register)
@@ -88,9 +90,9 @@ def _describe_rechecked_objects(invalid: _OpsByKey, sample_size: int) -> str:
 def _make_model_with_unknown_initial_value(
     model: Versioned | ResultCheckingModel, failure: FirstFailure
 ) -> Model | None:
-    """Returns a variant of the model that accepts any initial value.
+    """Returns a variant of the model that accepts any initial value, or None if there is no such variant.
 
-    Returns None if there is no such variant, or if the variant would leave a refusal unchecked.
+    Also returns None if the violation is a refused update, because the variant would not check that update.
     """
     if isinstance(model, Versioned):
         return model.with_unknown_start()
@@ -114,7 +116,7 @@ def _are_all_objects_valid(model: Model, objects: Sequence[Sequence[Op]], meter:
 
 
 def _guess_initial_values(model: Model, failure: FirstFailure, invalid: _OpsByKey) -> Iterator[Any]:
-    """Yields initial values, in the form that `make_model` takes, that could explain the impossible operation."""
+    """Yields guesses for an initial value that would make the non-linearizable operation legal."""
     impossible = failure.impossible
     if isinstance(model, Register):
         effect = model.effect(impossible)
@@ -127,7 +129,7 @@ def _guess_initial_values(model: Model, failure: FirstFailure, invalid: _OpsByKe
     elif isinstance(model, OwnerLock) and impossible.f == "release":
         yield lock_holder(impossible)
     elif isinstance(model, ElementSet):
-        # Each element of the set is checked as a separate object.
+        # Each invalid object is one element of the set. Guess that these elements were present from the start.
         yield [thaw(element) for element in model.init] + [operations[0].value for operations in invalid.values()]
     elif isinstance(model, ElementContainer):
         all_ops = invalid[failure.key]
@@ -145,7 +147,7 @@ def _has_producer(model: Model, operations: Sequence[Op], state: State) -> bool:
 
 
 def _guess_initial_contents(model: Model, impossible: Op, prefix: Sequence[Op]) -> Iterator[Any]:
-    """Yields initial values for a counter or collection: the part of a read's result that no update accounts for."""
+    """Guesses the initial value of a counter or collection by subtracting the known updates from a read's result."""
     if isinstance(model, Counter) and impossible.f == "read":
         adds = [op for op in prefix if op.f == "add"]
         completed_sum = sum(op.value for op in adds if op.returned is not None and op.returned < impossible.invoked)
@@ -160,7 +162,7 @@ def _guess_initial_contents(model: Model, impossible: Op, prefix: Sequence[Op]) 
 
 
 def _strip_suffixes(text: str, suffixes: set[str]) -> str:
-    """Repeatedly strips one of `suffixes` from the end of the text, and removes that suffix from `suffixes`."""
+    """Strips `suffixes` from the end of the text, in any order and each at most once. Modifies `suffixes`."""
     while True:
         suffix = next(filter(text.endswith, suffixes), None)
         if suffix is None:

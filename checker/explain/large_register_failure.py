@@ -78,7 +78,10 @@ class EncodedObject:
         return encoded.select(np.flatnonzero((encoded.kinds[:count] != OpKind.READER) | (returned != NEVER)), returned)
 
     def decode_state(self, state_index: int) -> State:
-        """Returns the model's state with this index, by looking at an operation that produces or requires it."""
+        """Converts a state number from the arrays back into the model's state.
+
+        The state is recovered from an operation that writes or reads it.
+        """
         if state_index == self.encoded.initial_state:
             return self.model.init
         producers = np.flatnonzero(self.encoded.produces == state_index)
@@ -109,7 +112,7 @@ class EncodedFailure(NamedTuple):
 
     @property
     def prefix_length(self) -> int:
-        """The number of operations in the linearization, or 0 if none was found."""
+        """The length of the linearizable prefix before the violation, or 0 if no linearization of it was found."""
         if self.order is None:
             return 0
         return len(self.order)
@@ -129,11 +132,10 @@ class EncodedFailure(NamedTuple):
 def locate_first_non_linearizable_event(
     model: Model, operations: Sequence[Op], evidence: Sequence[Op], meter: BudgetMeter
 ) -> EncodedFailure | None:
-    """Finds the first event of a large register that cannot be linearized.
+    """Finds the first non-linearizable event in the history of a register with many operations.
 
-    Returns None if the Gibbons-Korach algorithm does not apply and a size-limited search gives up too.
-
-    Raises `OutOfBudgetError` if the budget runs out.
+    Tries the Gibbons-Korach algorithm, and then a size-limited search. Returns None if neither finds the event. Raises
+    `OutOfBudgetError` if the budget runs out.
     """
     encoded, transitions, load_rows = array_encoding.encode_problem_as_arrays(Problem(model, operations))
     if transitions is not None or (np.diff(encoded.invoked) <= 0).any():
@@ -185,18 +187,17 @@ def _decide_with_zones(prefix: ProblemArrays, *, witness: bool = False) -> Order
 
 
 def _locate_with_sweep(register: EncodedObject, evidence: Sequence[Op], meter: BudgetMeter) -> EncodedFailure | None:
-    """Locates the violation with the search that processes events in order (the frontier sweep).
+    """Finds the first non-linearizable operation with a search that processes the events in order.
 
-    The search pauses at the operation that is suspected to fail, to record which states that operation could see. If
-    there is no suspect yet, or another operation fails, the search is repeated with the failing operation as the
-    suspect.
+    The search also records which states that operation could have seen. To do so, it must know the operation in advance
+    and pause there. So it starts with a guess, and is repeated if a different operation fails.
     """
     encoded = register.encoded
     suspect = None
     if len(evidence) == 1 and evidence[0].returned is not None:
         suspect = next(iter(np.flatnonzero(encoded.invoked == evidence[0].invoked).tolist()), None)
     for _ in range(_MAX_SWEEPS):
-        # The optimization that merges equivalent states is turned off, because it looks ahead at later events.
+        # Do not merge equivalent states: that optimization looks at later events, and could hide the first violation.
         sweep = CompiledSweep(encoded, None, meter, _MAX_SWEEP_WIDTH, reductions=Reductions(merging=False))
         possible = None
         if suspect is not None:
@@ -229,7 +230,10 @@ def _linearize_before_failure(register: EncodedObject, impossible_index: int, me
 def _find_observable_states(
     register: EncodedObject, op_index: int, sweep: CompiledSweep, meter: BudgetMeter
 ) -> PossibleStates:
-    """Returns the states that an operation could observe. The search `sweep` must be paused at its invocation."""
+    """Returns the register states that the operation `op_index` could have observed.
+
+    The caller must have paused the search `sweep` at the invocation of that operation.
+    """
     encoded = register.encoded
     end = encoded.returned[op_index]
     updates = np.flatnonzero((encoded.produces != NONE) & (encoded.invoked <= end))
@@ -240,7 +244,7 @@ def _find_observable_states(
     np.maximum.at(last_producer_return, states, returned)
     last_producer_return[encoded.initial_state] = max(BEFORE_ALL, last_producer_return[encoded.initial_state])
 
-    # A state cannot be observed if another update ran entirely between the last write of that state and the operation.
+    # Rule out states that were certainly overwritten before the operation was invoked.
     horizon = int(encoded.invoked[updates][returned < encoded.invoked[op_index]].max(initial=BEFORE_ALL))
     candidates = np.flatnonzero(last_producer_return >= horizon)
     candidates = candidates[np.argsort(-last_producer_return[candidates], kind="stable")]
@@ -273,7 +277,7 @@ def extract_operations_around_failure(failure: EncodedFailure, key: Hashable) ->
     is_old = encoded.returned <= start
     recent = np.flatnonzero(is_in_prefix & ~is_old)
 
-    # For each value that a recent operation reads or writes, also keep the latest older writes of that value.
+    # Recent operations may depend on old writes, so keep the latest old writes of each value that they use.
     states = np.union1d(encoded.requires[recent], encoded.produces[recent])
     producers = np.flatnonzero(is_in_prefix & is_old & np.isin(encoded.produces, states[states != NONE]))
     producers = producers[np.argsort(-encoded.returned[producers])]
@@ -283,8 +287,8 @@ def extract_operations_around_failure(failure: EncodedFailure, key: Hashable) ->
         old_ops += producers[latest].tolist()
         producers = np.delete(producers, latest)
 
-    # Also keep the first old operation that saw the failing operation's value, or the value of an indeterminate update.
-    # That operation proves that the value had been written by then, so the update cannot take effect later.
+    # Also keep the first old operation that observed the same value as the non-linearizable operation.
+    # Do the same for the value of each indeterminate update: once its value was seen, it cannot take effect later.
     indeterminate = recent[encoded.returned[recent] > end]
     states = np.append(encoded.produces[indeterminate], encoded.requires[failure.impossible_index])
     observers = np.flatnonzero(is_old & np.isin(encoded.requires, states[states != NONE]))
@@ -310,7 +314,7 @@ def find_possible_states_at_failure(
     for op, effect in zip(window.prefix, effects, strict=True):
         is_old_cas = op.f == "cas" and op.type == OK and (op.returned or 0) <= window.window_start
         if is_old_cas and effect and effect.requires not in produced:
-            # The write of the value that this cas replaced is not among the kept operations, so treat it as a write.
+            # The write of this cas's expected value was dropped from the history, so treat the cas as a plain write.
             prefix.append(msgspec.structs.replace(op, f="write", value=op.value[1]))
         else:
             prefix.append(op)
@@ -318,7 +322,11 @@ def find_possible_states_at_failure(
 
 
 def find_late_or_failed_writers(failure: EncodedFailure, all_ops: Sequence[Op]) -> list[Op]:
-    """If a value was observed before any write of it began, returns the later writes and the failed writes of it."""
+    """Returns the writes that could have supplied the impossible value, but failed or started too late.
+
+    The impossible value is the one that the non-linearizable operation observed. The list is empty if that value is the
+    initial one, or if some write of it started in time.
+    """
     register = failure.register
     encoded = register.encoded
     observed = encoded.requires[failure.impossible_index]

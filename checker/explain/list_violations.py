@@ -21,21 +21,23 @@ _Appends = dict[Hashable, list[Op]]
 """Maps each element to the operations that append it."""
 
 
-def diagnose_list_read(model: Model, impossible: Op, prefix: Sequence[Op], all_ops: Sequence[Op]) -> Diagnosis | None:
+def diagnose_list_read(
+    model: Model, impossible_op: Op, prefix: Sequence[Op], all_ops: Sequence[Op]
+) -> Diagnosis | None:
     """Explains why a read of a list cannot be linearized, or returns None if no simple rule explains it.
 
-    `impossible` is the read, and `prefix` is the history up to its return.
+    `impossible_op` is the read, and `prefix` is the history up to its return.
     """
-    if impossible.f != "read":
+    if impossible_op.f != "read":
         return None
-    elements = get_elements_returned_by_read(impossible)
+    elements = get_elements_returned_by_read(impossible_op)
     appends = _group_appends_by_element(all_ops)
-    reads = [op for op in prefix if op.f == "read" and op.returned is not None and op is not impossible]
+    reads = [op for op in prefix if op.f == "read" and op.returned is not None and op is not impossible_op]
     return (
-        _diagnose_unexpected_element(elements, model.init, impossible, appends)
-        or _diagnose_conflicting_read(elements, impossible, reads, appends)
-        or diagnose_missing_elements(elements, impossible, all_ops)
-        or _diagnose_wrong_order(elements, impossible, appends)
+        _diagnose_unexpected_element(elements, model.init, impossible_op, appends)
+        or _diagnose_conflicting_read(elements, impossible_op, reads, appends)
+        or diagnose_missing_elements(elements, impossible_op, all_ops)
+        or _diagnose_wrong_order(elements, impossible_op, appends)
     )
 
 
@@ -150,15 +152,15 @@ def _find_first_differing_index(left: _Elements, right: _Elements) -> int | None
 
 
 def diagnose_missing_elements(
-    elements: Collection[Hashable], impossible: Op, all_ops: Sequence[Op]
+    elements: Collection[Hashable], impossible_op: Op, all_ops: Sequence[Op]
 ) -> Diagnosis | None:
-    """Looks for elements that a read of a list or set lacks, although they were acknowledged before it was invoked.
+    """Explains a read of a list or set that is missing an element whose add had already been acknowledged.
 
-    If possible, the reason names an element that no later read contains either.
+    The explanation prefers an element that is also missing from all later reads.
     """
-    later_reads = [op for op in all_ops if op.f == "read" and op.type == OK and op.invoked > impossible.invoked]
+    later_reads = [op for op in all_ops if op.f == "read" and op.type == OK and op.invoked > impossible_op.invoked]
     read_later = {element for op in later_reads for element in get_elements_returned_by_read(op)}
-    updates = [op for op in all_ops if op.f != "read" and op.type == OK and (op.returned or 0) < impossible.invoked]
+    updates = [op for op in all_ops if op.f != "read" and op.type == OK and (op.returned or 0) < impossible_op.invoked]
     missing = [op for op in updates if freeze(op.value) not in elements]
     if not missing:
         return None
@@ -170,7 +172,7 @@ def diagnose_missing_elements(
         f"it lacks {names}, although {text_formatting.describe_op_with_completion_time(example)} was acknowledged "
         "before the read began"
     )
-    return Diagnosis(reason, [example, impossible], rule=rules.STALE)
+    return Diagnosis(reason, [example, impossible_op], rule=rules.STALE)
 
 
 def _diagnose_wrong_order(elements: _Elements, impossible: Op, appends: _Appends) -> Diagnosis | None:

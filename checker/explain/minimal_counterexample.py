@@ -70,7 +70,7 @@ def copy_model_with_initial_state(model: Model, state: State) -> Model:
 
 
 def list_relevant_initial_states(model: Model, operations: Sequence[Op]) -> list[State]:
-    """Returns the starting states to try: those that the operations require, and one that stands for the rest."""
+    """Returns the initial states worth trying: each state that an operation requires, plus a dummy for all others."""
     effects = (model.effect(op) for op in operations)
     required = (effect.requires for effect in effects if effect is not None and effect.requires is not NOTHING)
     return [*dict.fromkeys(required), _OTHER_STATE]
@@ -79,12 +79,10 @@ def list_relevant_initial_states(model: Model, operations: Sequence[Op]) -> list
 def shrink_suspects_to_counterexample(
     model: Model, failure: FirstFailure, candidates: Sequence[Op], meter: BudgetMeter, *, from_any_state: bool = False
 ) -> MinimalCore | None:
-    """Shrinks the suspected operations to a minimal counterexample.
+    """Shrinks `candidates` to a minimal counterexample. Returns None unless they are non-linearizable on their own.
 
-    Returns None unless they are non-linearizable on their own.
-
-    Some candidates may not be in `failure.prefix`, the history up to the violation. Failed ones are kept only to show
-    where a value cannot have come from. The others were invoked after the violation, and count as indeterminate.
+    A candidate that was invoked after the violation counts as indeterminate. A failed candidate is kept only to show
+    that it cannot be the source of a value.
     """
     candidate_positions = {op.invoked for op in candidates}
     inside = [op for op in failure.prefix if op.invoked in candidate_positions]
@@ -107,10 +105,9 @@ def shrink_suspects_to_counterexample(
 
 
 def add_writers_of_required_values(model: Model, failure: FirstFailure, evidence: Sequence[Op]) -> list[Op]:
-    """Adds to the blamed operations (`evidence`) the writes of all values that they depend on, transitively.
+    """Returns the operations in `evidence`, plus the writes of the values that they read, transitively.
 
-    A checking algorithm can omit these writes, because its proof of correctness accounts for them. A counterexample has
-    to be self-contained.
+    A checking algorithm may leave these writes out of its evidence, but a counterexample must be self-contained.
     """
     lifetimes = collect_value_lifetimes(model, failure.prefix)
     included = {op.invoked for op in evidence}
@@ -135,7 +132,7 @@ def search_for_minimal_counterexample(model: Model, failure: FirstFailure, meter
         if core is not None:
             return _verify_core_by_brute_force(model, core)
     if failure.window_start >= 0:
-        return None  # The prefix is incomplete, so it cannot be checked from the initial state.
+        return None  # Old operations were dropped from this history, so it cannot be checked from the initial state.
     is_invalid = _make_invalidity_check(model, meter, from_any_state=False)
     if not is_invalid(failure.prefix):
         return None
@@ -251,9 +248,9 @@ def _shrink_invalid_operations(
 
 
 def _weaken_chunk(model: Model, operations: Sequence[Op], start: int, stop: int, impossible: Op) -> list[Op]:
-    """Drops the reads in `operations[start:stop]` and makes the updates there indeterminate.
+    """Simplifies `operations[start:stop]`: drops its reads, and marks its updates as indeterminate.
 
-    The failing operation, `impossible`, is left unchanged.
+    The non-linearizable operation, `impossible`, is left unchanged.
     """
     weakened = []
     for index, op in enumerate(operations):
@@ -286,10 +283,10 @@ def _drop_unobservable_operations(model: Model, operations: Sequence[Op]) -> lis
 
 
 def _weaken_ops_with_external_writers(model: Model, failure: FirstFailure, operations: Sequence[Op]) -> list[Op]:
-    """Makes `operations` self-contained: simplifies each one that depends on a value written only outside of them.
+    """Simplifies each operation that observed a value whose write is not in `operations`.
 
-    Such a cas becomes a write of its new value, because the write is legal wherever the cas is and leaves the same
-    state. Such a read is dropped.
+    A read is dropped. A cas becomes a plain write of its new value. This is sound because the write is legal wherever
+    the cas is, and leaves the same state.
     """
     core_lifetimes = collect_value_lifetimes(model, operations)
     prefix_lifetimes = collect_value_lifetimes(model, failure.prefix)

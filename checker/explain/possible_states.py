@@ -73,13 +73,13 @@ def find_possible_states(model: Model, failure: FirstFailure, meter: BudgetMeter
     return PossibleStates([*definite, *indeterminate], probed.is_complete, len(indeterminate))
 
 
-def merge_possible_states(definite: Iterable[State], indeterminate: Iterable[State]) -> PossibleStates:
+def merge_possible_states(definite_states: Iterable[State], indeterminate: Iterable[State]) -> PossibleStates:
     """Merges two sets of states into a sorted `PossibleStates` that is marked as complete.
 
     `indeterminate` holds the states that only indeterminate updates produce.
     """
     last_states = sorted(indeterminate, key=_state_sort_key)
-    states = sorted(definite, key=_state_sort_key) + last_states
+    states = sorted(definite_states, key=_state_sort_key) + last_states
     return PossibleStates(states, is_complete=True, indeterminate_count=len(last_states))
 
 
@@ -103,10 +103,10 @@ def _candidates_from_lifetimes(lifetimes: ValueLifetimes, invoked: int) -> list[
 
 
 def _candidates_from_sweep(model: Model, failure: FirstFailure, meter: BudgetMeter) -> tuple[list[State], bool]:
-    """Returns the states that the search visits while the failing operation is in flight, and whether that is all.
+    """Runs a search to collect the states that can occur during the non-linearizable operation.
 
-    The search (the frontier sweep) normally skips the states of writes that are overwritten before anything reads them.
-    That optimization is turned off here.
+    Returns the states, and whether the list is complete. The search normally skips the states of writes that nobody
+    reads. That optimization is turned off here.
     """
     operations = []
     for op in failure.prefix:
@@ -129,7 +129,7 @@ def _candidates_from_sweep(model: Model, failure: FirstFailure, meter: BudgetMet
 def _filter_possible_states(
     model: Model, failure: FirstFailure, candidates: Iterable[State], meter: BudgetMeter
 ) -> PossibleStates:
-    """Returns those candidate states that the failing operation could have observed.
+    """Keeps only the candidate states that the non-linearizable operation could have observed.
 
     The result is marked as incomplete if some candidate could not be checked.
     """

@@ -49,7 +49,7 @@ def _precedes_in_real_time(first: Mapping[str, Any], second: Mapping[str, Any]) 
 
 
 def _produced_observed_value(update: Mapping[str, Any], observer: Mapping[str, Any]) -> bool:
-    """Checks whether an update of a register or list produced a value that the other operation observed."""
+    """Checks whether `observer` saw the value that `update` wrote to a register or appended to a list."""
     if update["f"] == "append" and observer["f"] == "read":
         return update["value"] in (observer["result"] or [])
     if update["f"] not in {"write", "cas"} or observer["f"] not in {"read", "cas"} or observer["taken_as"] == "write":

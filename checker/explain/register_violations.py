@@ -1,9 +1,9 @@
-"""Explains a register operation that cannot be linearized, and names the operations that contradict it.
+"""Explains why an operation on a register is not linearizable, and names the operations that contradict it.
 
-A value that is written only once is in the register for one unbroken period. So it is a contradiction if a must have
-been there before b, and also b before a. Most explanations use this argument, which is that of
-`fast/unique_value_registers.py` applied to single values. If none applies, for example because values repeat,
-`minimal_counterexample.py` searches for a counterexample.
+A value that is written only once stays in the register for one unbroken period. So the history cannot show both that
+value 1 came before value 2 and that 2 came before 1. Most explanations look for such a contradiction, as
+`fast/unique_value_registers.py` does. If there is none, for example because values repeat, `minimal_counterexample.py`
+searches for a counterexample.
 """
 
 from __future__ import annotations
@@ -21,40 +21,42 @@ from .value_lifetimes import BEFORE_ALL, NEVER, ValueLifetime, ValueLifetimes, c
 _READS = {"read", "get"}
 
 
-def diagnose_register_violation(impossible: Op, lifetimes: ValueLifetimes, all_ops: Sequence[Op]) -> Diagnosis | None:
-    """Explains why a register operation cannot be linearized, or returns None if no simple rule explains it.
+def diagnose_register_violation(
+    impossible_op: Op, lifetimes: ValueLifetimes, all_ops: Sequence[Op]
+) -> Diagnosis | None:
+    """Explains why the register operation `impossible_op` is not linearizable. Returns None if no simple rule applies.
 
-    `lifetimes` describes the prefix that ends with the return of `impossible`. `all_ops` holds all operations on the
-    object, including later and failed ones.
+    `lifetimes` lists the writes and reads of each value, up to the return of `impossible_op`. `all_ops` holds all
+    operations on the object, including later and failed ones.
     """
     model = lifetimes.model
-    effect = model.effect(impossible)
-    if effect is None and impossible.type == FAIL:
+    effect = model.effect(impossible_op)
+    if effect is None and impossible_op.type == FAIL:
         reason = "a cas must succeed if it finds the expected value"
-        return Diagnosis(reason, [impossible], rule=rules.REFUSED_WRONGLY)
+        return Diagnosis(reason, [impossible_op], rule=rules.REFUSED_WRONGLY)
     if effect is None or effect.requires is NOTHING:
         return None
 
     observed = effect.requires
     lifetime = lifetimes.lifetime_of(observed)
     if not lifetime.producers and observed != model.init:
-        return _diagnose_unwritten_value(model, impossible, observed, all_ops)
+        return _diagnose_unwritten_value(model, impossible_op, observed, all_ops)
     source_count = len(lifetime.producers) + (observed == model.init)
     if source_count > 1:
-        return _diagnose_superseded_producers(lifetimes, impossible, lifetime.producers)
+        return _diagnose_superseded_producers(lifetimes, impossible_op, lifetime.producers)
 
-    rivals = [op for op in lifetime.observers if op is not impossible and lifetimes.is_replacement(op)]
-    if rivals and lifetimes.is_replacement(impossible):
+    rivals = [op for op in lifetime.observers if op is not impossible_op and lifetimes.is_replacement(op)]
+    if rivals and lifetimes.is_replacement(impossible_op):
         reason = (
             f"{text_formatting.describe_op_with_completion_time(rivals[0])} replaced {model.describe(observed)} as "
             "well, "
             "and no update restored it"
         )
-        core = sort_and_deduplicate_operations([lifetime.first_producer, rivals[0], impossible])
+        core = sort_and_deduplicate_operations([lifetime.first_producer, rivals[0], impossible_op])
         return Diagnosis(reason, core, rule=rules.REPLACED_TWICE)
 
-    overwritten = _diagnose_overwritten_value(lifetimes, impossible, observed)
-    return overwritten or _diagnose_superseded_producers(lifetimes, impossible, lifetime.producers)
+    overwritten = _diagnose_overwritten_value(lifetimes, impossible_op, observed)
+    return overwritten or _diagnose_superseded_producers(lifetimes, impossible_op, lifetime.producers)
 
 
 def _diagnose_superseded_producers(
@@ -109,17 +111,17 @@ def _diagnose_unwritten_value(model: Model, impossible: Op, observed: State, all
     return Diagnosis(f"no operation ever wrote {value}", [impossible], rule=rules.INVENTED)
 
 
-def would_have_written_state(failed: Op, state: State) -> bool:
+def would_have_written_state(failed_op: Op, state: State) -> bool:
     """Checks whether a failed write or cas would have changed the register to `state` if it had succeeded."""
-    if failed.f in {"write", "put"}:
-        return bool(state == (freeze(failed.value),))
-    if failed.f == "cas" and freeze(failed.value[0]) != freeze(failed.value[1]):
-        return bool(state == (freeze(failed.value[1]),))
+    if failed_op.f in {"write", "put"}:
+        return bool(state == (freeze(failed_op.value),))
+    if failed_op.f == "cas" and freeze(failed_op.value[0]) != freeze(failed_op.value[1]):
+        return bool(state == (freeze(failed_op.value[1]),))
     return False
 
 
 class _Overwrite(NamedTuple):
-    """Proof that a newer value replaced the observed one before the impossible operation was invoked."""
+    """Proof that a read or cas saw a stale value: the value `newer` had overwritten it before the operation began."""
 
     newer: State
     after_old: Op
@@ -156,7 +158,7 @@ def _diagnose_overwritten_value(lifetimes: ValueLifetimes, impossible: Op, obser
 
 def _find_overwrites(lifetimes: ValueLifetimes, impossible: Op, observed: State) -> list[_Overwrite]:
     old = lifetimes.lifetime_of(observed)
-    # The register held the observed value no later than the first return of an operation that wrote or read it.
+    # Once a write or a read of the observed value has returned, that value must have been in the register.
     completed = [op for op in old.all_operations() if op is not impossible and op.returned is not None]
     first_completed = min(completed, key=lambda op: op.returned or 0, default=None)
     if not old.producers:
@@ -207,7 +209,7 @@ def _describe_overwrite(lifetimes: ValueLifetimes, impossible: Op, observed: Sta
 
     finished = text_formatting.describe_op_with_interval(before_impossible)
     if not lifetimes.lifetime_of(observed).producers:
-        # The observed value is the initial value, so no operation is needed to show that it came first.
+        # The stale value is the initial value, so it obviously came before the value that overwrote it.
         return f"{new} had overwritten {old}: {finished} completed {deadline}"
     if after_old is before_impossible:
         finished = "that"

@@ -47,7 +47,7 @@ def _describe_request(model: Model, op: Op) -> str:
 
 
 def _describe_response(model: Model, op: Op) -> str | None:
-    """Describes the response, or returns None if the standard phrases are sufficient."""
+    """Returns a phrase such as "returned 5" or "failed", or None if the model needs no special wording."""
     if isinstance(model, Versioned):
         return _describe_versioned_response(model, op)
     if isinstance(model, ResultCheckingModel) and model.checks_result(op):

@@ -85,7 +85,8 @@ def describe_op_with_interval(op: Op) -> str:
     if end.endswith(" s"):
         start = start.removesuffix(" s")
     elif start.partition(" ")[0] == end.partition(" ")[0]:
-        end = end.partition(" ")[2]  # Do not repeat the word "event" or "time", or the date.
+        # Shorten "event 3 to event 5" to "events 3 to 5". Likewise, do not repeat the word "time" or the date.
+        end = end.partition(" ")[2]
     return f"{text} (process {op.process}, {start.replace('event', 'events')} to {end})"
 
 
@@ -109,7 +110,7 @@ def describe_response(op: Op) -> str:
 
 
 def describe_process_and_key(op: Op) -> str:
-    """Names the process and the key of an operation, such as "process 1 of key x"."""
+    """Returns a phrase that identifies the operation's process and key in an explanation."""
     origin = f"process {op.process}"
     if op.key is not None:
         origin += f" of key {format_key(op)}"
@@ -161,10 +162,10 @@ def format_completion_time(op: Op) -> str:
 
 
 def format_event_time(time_ns: int | None, index: int | None, position: int | None) -> str:
-    """Formats a time so that the reader can find the event in the file.
+    """Formats the time of an event, such as "at 11.870 s", or "at event 7" if it has no time.
 
-    Recorders that number their events, such as Jepsen and our runs, count nanoseconds from the start of the test, and
-    milliseconds are precise enough. Other files may have any clock, so every digit is printed.
+    The user must be able to find the event in the file. Jepsen and Splitbrain count time from the start of the test, so
+    milliseconds are precise enough. Other files may use any clock, so every digit is printed.
     """
     if time_ns is None and index is None:
         return f"at event {position}"

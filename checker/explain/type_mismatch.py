@@ -24,14 +24,15 @@ from ..verdict import Valid
 from . import text_formatting
 
 
-def describe_type_mismatch(model: Model, impossible: Op, all_ops: Sequence[Op], meter: BudgetMeter) -> str | None:
+def describe_type_mismatch(model: Model, impossible_op: Op, all_ops: Sequence[Op], meter: BudgetMeter) -> str | None:
     """Describes a value that was written as one type and read back as another, or returns None if there is none.
 
     To find out whether this is the only problem, the history is checked again with numeric strings converted.
     """
     if isinstance(model, EtcdModel | Versioned):
-        return None  # The versions of these models are always numbers, whatever the type of the stored values.
-    mismatch = _find_mismatch(impossible, all_ops)
+        # These models compare version numbers, which could be mistaken for stored values of the wrong type.
+        return None
+    mismatch = _find_mismatch(impossible_op, all_ops)
     if mismatch is None:
         return None
     written, observed = mismatch
@@ -48,7 +49,10 @@ def describe_type_mismatch(model: Model, impossible: Op, all_ops: Sequence[Op], 
 
 
 def _find_mismatch(impossible: Op, all_ops: Sequence[Op]) -> tuple[Any, Any] | None:
-    """Returns a written value and its counterpart of the other type, which was observed but never written."""
+    """Looks for a value that was written with one type and read back with another, such as 6 and "6".
+
+    Returns the written and the observed value, or None.
+    """
     expected = None
     if impossible.f == "cas" and isinstance(impossible.value, list | tuple):
         expected = impossible.value[0]
@@ -59,7 +63,7 @@ def _find_mismatch(impossible: Op, all_ops: Sequence[Op]) -> tuple[Any, Any] | N
             observed_by_counterpart[counterpart] = observed
     if not observed_by_counterpart:
         return None
-    # In a columnar history, checking the table of distinct values first can avoid creating every `Op`.
+    # Fast path: search the history's distinct values first, to avoid creating an `Op` for every row.
     if isinstance(all_ops, SelectedOperations) and not any(
         map(all_ops.columns.values.may_contain, observed_by_counterpart)
     ):

@@ -14,19 +14,19 @@ from .diagnosis import Diagnosis
 
 
 def diagnose_update_result(
-    model: Versioned | ResultCheckingModel, impossible: Op, prefix: Sequence[Op]
+    model: Versioned | ResultCheckingModel, impossible_op: Op, prefix: Sequence[Op]
 ) -> Diagnosis | None:
     """Names the kind of violation if an update's result is impossible, such as a cas that was wrongly refused.
 
-    `prefix` is the history up to the return of the operation `impossible`. The operations that prove the violation are
-    found later.
+    `prefix` is the history up to the return of the operation `impossible_op`. The operations that prove the violation
+    are found later.
     """
     if isinstance(model, Versioned):
-        return _diagnose_versioned_key(model, impossible, prefix)
-    if model.is_refusal(impossible):
+        return _diagnose_versioned_key(model, impossible_op, prefix)
+    if model.is_refusal(impossible_op):
         return Diagnosis(None, [], rule=rules.REFUSED_WRONGLY)
-    if isinstance(model.model, Counter) and model.checks_result(impossible):
-        return _diagnose_counter_result(impossible, prefix)
+    if isinstance(model.model, Counter) and model.checks_result(impossible_op):
+        return _diagnose_counter_result(impossible_op, prefix)
     return None
 
 

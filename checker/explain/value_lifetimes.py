@@ -46,8 +46,8 @@ class ValueLifetimes(NamedTuple):
 
     model: Model
     by_state: dict[State, ValueLifetime]
-    effects: dict[int, Effect]  # the effect of each operation, by the position of its invocation
-    is_assignment_form: bool  # False if the model cannot state the effect of some operation
+    effects: dict[int, Effect]  # Maps the position of each operation's invocation to its `Effect`.
+    is_assignment_form: bool  # True if `Model.effect` describes every operation.
 
     def lifetime_of(self, state: State) -> ValueLifetime:
         """Returns the lifetime of a value, which is empty if no operation involves the value."""
@@ -59,8 +59,10 @@ class ValueLifetimes(NamedTuple):
         return effect is not None and effect.requires is not NOTHING and get_produced_state(effect) is not NOTHING
 
     def required_states(self) -> set[State]:
-        """Returns the states that completed operations depend on, directly or through the operations that produce those
-        states.
+        """Returns the states that must have occurred.
+
+        A state must have occurred if a completed operation observed it. The states that its producers require, such as
+        the expected value of a cas, are included too.
         """
         required = {state for state, lifetime in self.by_state.items() if lifetime.observers}
         stack = list(required)
@@ -113,7 +115,7 @@ class ValueBlock(msgspec.Struct):
     """Each value of the chain, with the first return among the operations on the values that follow it."""
 
     def include(self, invoked: int, returned: int) -> None:
-        """Extends the block by the interval of an operation."""
+        """Updates `first_return` and `last_invocation` to account for one more operation."""
         self.first_return = min(self.first_return, returned)
         self.last_invocation = max(self.last_invocation, invoked)
 
@@ -141,21 +143,21 @@ def group_writes_with_dependent_operations(lifetimes: ValueLifetimes) -> list[Va
             if old_state is NOTHING:
                 roots.append((state, op))
             elif replaced_by.setdefault(old_state, op) is not op:
-                return None  # Two operations replaced the same value.
+                return None  # Two cas operations replaced the same value.
     return [_build_block(lifetimes, replaced_by, state, write) for state, write in roots]
 
 
 def _build_block(lifetimes: ValueLifetimes, replaced_by: dict[State, Op], state: State, write: Op | None) -> ValueBlock:
-    """Collects a write, the chain of cas operations that builds on it, and their reads into one `ValueBlock`.
+    """Builds the `ValueBlock` that starts with `write`, or with the initial value if `write` is None.
 
-    If `write` is None, the chain starts at the initial value. The loop terminates because a chain with a cycle would
-    write some value twice, which the caller has ruled out.
+    The block holds the write, each cas that replaces the block's previous value, and the reads of these values. The
+    loop terminates because the caller has checked that no value is written twice.
     """
     block = ValueBlock(NEVER, BEFORE_ALL, [])
     if write is None:
         block.first_return = BEFORE_ALL
     producer = write
-    # Each entry is a value and the earliest return among the operations that wrote or read it.
+    # For each value in the cas chain, the position at which a write or read of that value first returned.
     chain: list[tuple[State, int]] = []
     while True:
         members = [op for op in lifetimes.lifetime_of(state).observers if not lifetimes.is_replacement(op)]
@@ -183,34 +185,36 @@ def _build_block(lifetimes: ValueLifetimes, replaced_by: dict[State, Op], state:
 
 
 def find_readable_values(
-    lifetimes: ValueLifetimes, blocks: Sequence[ValueBlock], invoked: int
+    lifetimes: ValueLifetimes, blocks: Sequence[ValueBlock], invoke_position: int
 ) -> tuple[list[State], list[State]]:
-    """Returns the values that a read could return if it were invoked at `invoked` and completed after all other events.
+    """Returns the values that an extra read could legally return, if it started at `invoke_position` and finished last.
 
     There are two lists. The first has values that belong to `blocks` (see `ValueBlock`). The second has values that
     only indeterminate updates produce, and that no operation has observed.
 
-    First list: adding the read to a block moves the block's last invocation to `invoked` or later. The other operations
-    are linearizable without the read. So by the theorem in `fast/unique_value_registers.py`, the only possible new
-    conflict is with a block that must both precede and follow the extended block. Within its block, the read must also
-    be invoked before any operation on a later value of the chain has returned.
+    First list: adding the read to a block moves the block's last invocation to `invoke_position` or later. The other
+    operations are linearizable without the read. So by the theorem in `fast/unique_value_registers.py`, the only
+    possible new conflict is with a block that must both precede and follow the extended block. Within its block, the
+    read must also be invoked before any operation on a later value of the chain has returned.
 
     Second list: an unobserved write can always be linearized just before the read, because the first return in its
     block is that of the read, which comes after every invocation. An unobserved cas extends the block whose last value
     it requires.
     """
     unobserved = _group_unobserved_updates(lifetimes)
-    # The values that only unobserved indeterminate updates produce.
-    # Each maps to the position of the last invocation in its block, or to BEFORE_ALL if that does not matter.
+    # These values come only from indeterminate updates, and nobody has read them.
+    # Each maps to the last invocation position of its `ValueBlock`, or to BEFORE_ALL if that does not matter.
     extra_values = {get_produced_state(lifetimes.effects[op.invoked]): BEFORE_ALL for op in unobserved.get(NOTHING, ())}
-    # A block of operations must precede the read if one of them returned before the read was invoked.
-    # `horizon` is the position of the latest invocation in any such block.
-    horizon = max((block.last_invocation for block in blocks if block.first_return < invoked), default=BEFORE_ALL)
+    # A `ValueBlock` must precede the read if one of its operations returned before the read was invoked.
+    # `horizon` is the last invocation among all the blocks that must precede the read.
+    horizon = max(
+        (block.last_invocation for block in blocks if block.first_return < invoke_position), default=BEFORE_ALL
+    )
     values: dict[State, None] = {}  # This dict serves as an ordered set.
 
     def can_extend(block: ValueBlock, last_invocation: int) -> bool:
         if block.first_return < horizon and block.last_invocation < horizon:
-            # Shortcut: this block would have to come both before and after the block invoked at `horizon`.
+            # With the read added, this block would have to be both before and after some other block.
             return False
         return not any(
             other.first_return < last_invocation and block.first_return < other.last_invocation
@@ -219,9 +223,11 @@ def find_readable_values(
         )
 
     for block in blocks:
-        last_invocation = max(block.last_invocation, invoked)
+        last_invocation = max(block.last_invocation, invoke_position)
         if can_extend(block, last_invocation):
-            values.update(dict.fromkeys(state for state, later_return in block.links if later_return >= invoked))
+            values.update(
+                dict.fromkeys(state for state, later_return in block.links if later_return >= invoke_position)
+            )
             last_value, _ = block.links[-1]
             derived = _find_values_reachable_by_cas(lifetimes, unobserved, last_value, last_invocation)
             extra_values.update((state, position) for state, position in derived.items() if can_extend(block, position))
@@ -234,7 +240,7 @@ def find_readable_values(
 
 
 def _group_unobserved_updates(lifetimes: ValueLifetimes) -> dict[State, list[Op]]:
-    """Returns the indeterminate updates whose new value no operation requires, grouped by the state they require."""
+    """Returns the indeterminate updates whose written value was never observed, grouped by their expected value."""
     required = lifetimes.required_states()
     updates: dict[State, list[Op]] = {}
     for state, lifetime in lifetimes.by_state.items():
@@ -247,10 +253,10 @@ def _group_unobserved_updates(lifetimes: ValueLifetimes) -> dict[State, list[Op]
 def _find_values_reachable_by_cas(
     lifetimes: ValueLifetimes, unobserved: dict[State, list[Op]], last_value: State, last_invocation: int
 ) -> dict[State, int]:
-    """Returns the values that timed-out cas operations could have produced from `last_value`, one after the other.
+    """Returns the values that a chain of timed-out cas operations could have produced, starting from `last_value`.
 
-    Only cas operations whose new value nothing observed are considered. They would join the `ValueBlock` that ends with
-    `last_value`. Each value maps to the earliest position that this block's last invocation could then have.
+    Only cas operations in `unobserved` are used. Each value maps to the position of the last invocation that is needed
+    to reach it, which is at least `last_invocation`. If several chains reach a value, the smallest position wins.
     """
     earliest: dict[State, int] = {}
     stack = [(last_value, last_invocation)]

@@ -32,20 +32,20 @@ class FailureAnalysis(NamedTuple):
     """Operations in their original, unweakened form. They include at least those of the core."""
 
 
-def find_original_operations(operations: Sequence[Op], recorded: Sequence[Op]) -> dict[int, Op]:
-    """Maps each operation's invocation position to the operation as recorded, before minimization simplified it."""
+def find_original_operations(operations: Sequence[Op], recorded_ops: Sequence[Op]) -> dict[int, Op]:
+    """Looks up the original, recorded form of each simplified operation. The result is keyed by `Op.invoked`."""
     positions = {op.invoked for op in operations}
-    return {op.invoked: op for op in recorded if op.invoked in positions}
+    return {op.invoked: op for op in recorded_ops if op.invoked in positions}
 
 
-def compose_violation_message(model: Model, impossible: Op, analysis: FailureAnalysis) -> str:
+def compose_violation_message(model: Model, impossible_op: Op, analysis: FailureAnalysis) -> str:
     """Returns one or two sentences that explain why the operation is impossible."""
     possible = analysis.possible
     reason = analysis.diagnosis.reason
-    headline = response_formatting.format_explanation_opening(model, impossible)
+    headline = response_formatting.format_explanation_opening(model, impossible_op)
     anomaly = rules.NAMED.get(analysis.diagnosis.rule)
     if anomaly and reason:
-        if not isinstance(model, Register) or not possible.states or _could_observe(model, possible, impossible):
+        if not isinstance(model, Register) or not possible.states or _could_observe(model, possible, impossible_op):
             return f"{headline}, {anomaly}: {reason}."
         states = _describe_states(model, possible)
         if possible.is_complete:
@@ -56,7 +56,7 @@ def compose_violation_message(model: Model, impossible: Op, analysis: FailureAna
         return f"{headline}, but no order of the operations leaves that list: {reason}."
     if reason and not isinstance(model, Register):
         return f"{headline}, but {reason}."
-    contradiction = _describe_contradiction(model, impossible, possible)
+    contradiction = _describe_contradiction(model, impossible_op, possible)
     if reason:
         return f"{headline}, but {contradiction}: {reason}."
     return f"{headline}, but {contradiction}. {text_formatting.capitalize_first(_describe_core(model, analysis))}."

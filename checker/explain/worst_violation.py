@@ -58,7 +58,10 @@ class WorstViolation(NamedTuple):
 def find_worst_violation(
     model: Model, operations: Sequence[Op], evidence: Sequence[Op], meter: BudgetMeter
 ) -> WorstViolation:
-    """Classifies a non-linearizable object. `evidence` comes from the algorithm that refuted its history."""
+    """Returns the most severe violation in the non-linearizable history of one object.
+
+    `evidence` holds the operations that the checking algorithm blamed.
+    """
     worst = _classify_violation(model, operations, meter)
     if not worst.operations:
         return worst._replace(operations=operations, evidence=evidence)
@@ -66,7 +69,7 @@ def find_worst_violation(
 
 
 def _classify_violation(model: Model, operations: Sequence[Op], meter: BudgetMeter) -> WorstViolation:
-    """Returns the most severe violation. Its `operations` field is empty if only the whole history demonstrates it."""
+    """Returns the most severe violation, with the operations that show it, or with none if all are needed."""
     if isinstance(operations, SelectedOperations) and operations.is_exact and len(operations) >= _MIN_OPS_FOR_ARRAYS:
         encoded = array_encoding.encode_columns_by_state_effects(model, operations.columns)
         if encoded is not None:
@@ -77,7 +80,7 @@ def _classify_violation(model: Model, operations: Sequence[Op], meter: BudgetMet
 
 
 class _ReadAnalysis:
-    """Classifies a violation by checking all updates of an object together with subsets of its completed reads."""
+    """Determines the kind of violation by rechecking an object's history with some of its reads left out."""
 
     def __init__(self, model: Model, operations: Sequence[Op], meter: BudgetMeter) -> None:
         self._model = model
@@ -89,7 +92,7 @@ class _ReadAnalysis:
         self._updates = [op for op in operations if op.invoked not in read_positions]
 
     def classify(self) -> WorstViolation:
-        """Returns the most severe violation. Its `operations` field is empty if only the whole history shows it."""
+        """Returns the most severe violation, with the operations that show it, or with none if all are needed."""
         if not self._reads:
             return WorstViolation(rules.NO_ORDER, ())
         is_collection = isinstance(self._model, AppendList | GrowOnlySet)
@@ -129,7 +132,7 @@ class _ReadAnalysis:
         return self._check_linearizability(self._combine_reads_with_updates(reads))
 
     def _check_with_optional_updates(self, reads: Sequence[Op]) -> Outcome:
-        """Checks the updates together with these reads, as if no update had been acknowledged."""
+        """Checks the linearizability of `reads` and all updates, treating every update as indeterminate."""
         read_positions = {op.invoked for op in reads}
         operations = self._combine_reads_with_updates(reads)
         for index, op in enumerate(operations):
@@ -138,8 +141,11 @@ class _ReadAnalysis:
         return self._check_linearizability(operations)
 
     def _check_allowing_stale(self, reads: Sequence[Op]) -> Outcome:
-        """Checks the updates together with these reads, as if the reads had been invoked before everything else."""
-        # No two events may share a position, so all other events are shifted to make room for these invocations.
+        """Checks the linearizability of `reads` and all updates, but allows the reads to be stale.
+
+        To allow that, the invocations of the reads are moved to the start of the history.
+        """
+        # Event positions must be unique, so shift all other events to make room for the moved invocations.
         read_invocations = {op.invoked: index for index, op in enumerate(reads)}
         shift = len(reads)
         operations = []
@@ -181,7 +187,10 @@ class _ReadAnalysis:
         return effect.requires
 
     def _find_reads_missing_element(self) -> Sequence[Op]:
-        """Returns the last consecutive reads of a list or set that all lack an already acknowledged element."""
+        """Looks for a lost element of a list or set: one that was acknowledged, but is missing from the final reads.
+
+        Returns those reads, or an empty list if they do not prove a loss.
+        """
         acknowledged_at = {
             freeze(op.value): op.returned for op in self._updates if op.type == OK and op.returned is not None
         }
@@ -213,7 +222,7 @@ class _ReadAnalysis:
         return WorstViolation(rules.DIVERGED, ())
 
     def _bisect_reads(self, reads: Sequence[Op], *extra_reads: Op) -> int:
-        """Finds by bisection the first read that contradicts the earlier reads and `extra_reads`. Returns its index."""
+        """Returns the index of the first read that contradicts the reads before it and `extra_reads`, by bisection."""
 
         def is_invalid_up_to(index: int) -> bool:
             return isinstance(self._check_allowing_stale([*reads[: index + 1], *extra_reads]), Invalid)
@@ -222,10 +231,10 @@ class _ReadAnalysis:
 
 
 def _has_enough_readers(readers: Collection[int | str], all_readers: Iterable[int | str]) -> bool:
-    """Checks whether enough clients missed an update to report it as lost. `readers` has the process of each such read.
+    """Checks whether enough reads missed an update to report it as lost. `readers` lists the process of each one.
 
-    An update that only one client misses may still exist on another node. It therefore takes at least two reads, and
-    they must come from different processes unless only one process reads at all.
+    If only one client misses an update, it may still exist on another node. So at least two reads are needed, from
+    different processes. One process is enough if it is the only one that reads.
     """
     return len(readers) > 1 and (len(set(readers)) > 1 or set(readers) == set(all_readers))
 
@@ -253,20 +262,21 @@ def _classify_queue_or_stack(model: ElementContainer, operations: Sequence[Op]) 
         is_taken_too_often = len(take_returns) > len(put_invocations)
         is_taken_too_early = any(end < start for end, start in zip(take_returns, put_invocations, strict=False))
         if worst.rule is None and (is_taken_too_often or is_taken_too_early):
-            worst = WorstViolation(rules.INVENTED, element_ops)  # Keep looking, because a loss would be worse.
+            # Do not return yet: a lost element would be more severe.
+            worst = WorstViolation(rules.INVENTED, element_ops)
     return worst
 
 
 def _classify_large_register(
     model: Model, selection: SelectedOperations, encoded: ProblemArrays, meter: BudgetMeter
 ) -> WorstViolation:
-    """Classifies the violation in a large register on arrays, without creating an `Op` for each row."""
+    """Finds the most severe violation in a register with many operations. Works on NumPy arrays for speed."""
     reads = np.flatnonzero(encoded.kinds == OpKind.READER)
     is_update = encoded.kinds != OpKind.READER
     observed = encoded.requires[reads]
 
     def check_with_reads(rule: str, chosen_reads: Int64Array) -> WorstViolation | None:
-        """Returns a violation of `rule` if the updates together with these reads are not linearizable."""
+        """Rechecks the history with only `chosen_reads` as its reads. Returns a `rule` violation if it is invalid."""
         is_included = np.ones(len(selection), np.bool_)
         is_included[encoded.rows[np.setdiff1d(reads, chosen_reads)]] = False
         subset = SelectedOperations(selection.history_columns, {}, selection.rows[is_included])
@@ -279,7 +289,7 @@ def _classify_large_register(
 
     worst = check_with_reads(rules.REPLACED_TWICE, reads[:0])
     if worst is None and len(reads):
-        # Check whether the last consecutive reads with equal results show a lost update.
+        # An update may be lost if the final reads all return the same outdated value.
         final_run = reads[np.flatnonzero(observed != observed[-1]).max(initial=-1) + 1 :]
         last_acknowledgement = encoded.returned[is_update & (encoded.returned != NEVER)].max(initial=BEFORE_ALL)
         late_reads = final_run[encoded.invoked[final_run] > last_acknowledgement]

@@ -89,7 +89,7 @@ def _write_atomically(histories: dict[str, History], write: HistoryFileWriter, s
             with open(temporary_path, "wb") as file:
                 messages = write(histories[target], file)
             if len(histories) > 1:
-                # Cut off the per-file counts after the colon, so that the messages of different files can be merged.
+                # Drop the details after the colon, so that messages of the same kind from different files are equal.
                 messages = [message.partition(": ")[0] for message in messages]
             losses += messages
         for target, temporary_path in temporary_paths.items():
@@ -117,7 +117,7 @@ def _make_json_compatible(value: Any) -> Any:
 
 
 def rename_fields_reserved_by_harness(path: Path) -> None:
-    """Renames extra fields in a converted JSON lines file that a report would mistake for the harness's fields.
+    """Renames a user's extra fields in a JSON lines history if their names clash with the test harness's fields.
 
     For example, a user's field `attempts` becomes `attempts field`.
     """

@@ -173,7 +173,7 @@ def parse_top_level_values(text: str) -> Iterator[tuple[int, Any]]:
     Keywords are returned as strings that start with a colon. Raises `EdnError`.
     """
     parser = _EdnParser(text)
-    closing_bracket = None  # This variable is set once a top-level list or vector has started.
+    closing_bracket = None  # "]" or ")" if the values are inside a top-level vector or list.
     is_closed = False
     while (token := parser.next_token()) is not None:
         if closing_bracket is None and token in {"(", "["}:

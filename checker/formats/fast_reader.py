@@ -66,8 +66,8 @@ class FastEvent(msgspec.Struct, gc=False, forbid_unknown_fields=True):
     node: str | UnsetType | None = UNSET
     op: str | None = None
     workload: str | None = None
-    # The event's non-standard fields, set only by `jsonl.convert_to_fast_reader_event`.
-    # The serialized name is one that no file uses, so that the decoders never fill this field in.
+    # The event's non-standard fields. Only `jsonl.convert_to_fast_reader_event` sets this attribute.
+    # Its JSON name is one that no file uses, so msgspec never fills it in while decoding.
     extra: dict[str, Any] | None = msgspec.field(default=None, name="extra fields of the event")
 
 
@@ -94,8 +94,8 @@ class FastHistoryBuilder:
         self._last_index = -1
         self._open_rows: dict[int, int] = {}  # The row of each process's pending operation.
         self._skipped = IgnoredTally()
-        # True if a `fail` or `info` event had a list value that differs from its invocation's value.
-        # If the values turn out to be [key value] pairs, only the general reader can split such a value.
+        # True if some `fail` or `info` event has a list value that differs from the value of its invocation.
+        # Such a list may be a [key value] pair, and the fast reader cannot split it.
         self._has_differing_list_value = False
 
     def add_events(self, events: Sequence[FastEvent], lines: Iterable[int]) -> None:
@@ -162,7 +162,7 @@ class FastHistoryBuilder:
         self._row_count, self._next_position, self._last_index = row, position, last_index
 
     def _reserve_rows(self, count: int) -> None:
-        """Extends the columns that are written by row number with default values, to fit `count` more operations."""
+        """Grows the preallocated columns to fit `count` more operations. The new rows hold default values."""
         columns = self._builder.columns
         missing = max(0, self._row_count + count - len(columns["type"]))
         for name, default in _COMPLETION_DEFAULTS.items():
@@ -203,7 +203,7 @@ class FastHistoryBuilder:
     def _function_code(self, f: str) -> int:
         code = self._builder.names.get(f)
         if code is None:
-            if f.startswith(":"):  # The general reader strips the colon of a keyword.
+            if f.startswith(":"):  # The fast reader does not strip the colon from an EDN keyword.
                 raise FastPathError
             code = self._builder.intern_function(f)
         return code

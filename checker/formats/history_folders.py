@@ -39,27 +39,27 @@ def list_history_files(path: Path) -> list[Path]:
     raise FileNotFoundError(errno.ENOENT, message, str(path))
 
 
-def list_unread_files(path: Path, used: list[Path]) -> list[Ignored]:
+def list_unread_files(path: Path, files_read: list[Path]) -> list[Ignored]:
     """Lists the entries of a folder that were not read. Nothing is listed for the folder of a Splitbrain run."""
-    if not path.is_dir() or (used == [path / "history.jsonl"] and (path / "run.json").is_file()):
+    if not path.is_dir() or (files_read == [path / "history.jsonl"] and (path / "run.json").is_file()):
         return []
     client_files_by_name: dict[str, list[Path]] = defaultdict(list)
     other_entries = []
     for entry in sorted(path.iterdir()):
         if entry.is_dir() and entry.name.startswith("client-"):
-            for file in sorted(set(entry.iterdir()).difference(used)):
+            for file in sorted(set(entry.iterdir()).difference(files_read)):
                 client_files_by_name[file.name].append(file)
-        elif entry not in used:
+        elif entry not in files_read:
             name = entry.name
             if entry.is_dir():
                 name += "/"
             other_entries.append(Ignored(IgnoredKind.FILE, name))
-    # The per-client files are listed first, because they hold observations, such as etcd's watch responses.
+    # List the unread per-client files first: they matter most, because they hold responses, such as etcd watches.
     return [*(_summarize_client_files(files) for files in client_files_by_name.values()), *other_entries]
 
 
 def _summarize_client_files(files: list[Path]) -> Ignored:
-    """Returns one `Ignored` record for all the per-client files that have the same name."""
+    """Summarizes unread files of the same name in the client folders as one entry, such as `client-*/watch.json`."""
     if len(files) == 1:
         folder = files[0].parent.name
     else:

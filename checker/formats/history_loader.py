@@ -198,9 +198,9 @@ def detect_format(source: Source) -> str:
             # This call raises a helpful error if the bytes are not text, but accepts text that is merely truncated.
             text = source.text(allow_torn_tail=True)
     else:
-        text = head.decode(errors="ignore")  # The head may end in the middle of a character.
+        text = head.decode(errors="ignore")  # The first bytes may end in the middle of a character.
     if "\0" in text:
-        text = source.text()  # For binary data, this call raises the error that says so.
+        text = source.text()  # Raises a helpful error if the file is binary.
     return detect_text_format(text)
 
 
@@ -262,7 +262,7 @@ def _read_head_events(source: Source, file_format: Format) -> list[dict[str, Any
     """Returns the client events at the start of the source, with their original field names."""
     assert file_format.read_events is not None
     events = []
-    # The sample from the start of the file usually ends within an event. Real errors recur when the whole file is read.
+    # Only the start of the file is parsed here, so ignore errors. Reading the whole file reports the real ones.
     with suppress(HistoryError, TruncatedInputError, ValueError, RecursionError):
         for _, raw_event in file_format.read_events(source.head().decode(errors="ignore")):
             if type(raw_event) is dict:
@@ -314,7 +314,7 @@ def read_with_general_reader(
 
 
 def _has_integer_update_result(event: Mapping[str, Any]) -> bool:
-    """Returns whether the event is an update with an integer in a field such as `result`."""
+    """Returns whether the event is not a read and has an integer result field, as in `"result": 200`."""
     is_update = event.get("f") not in ("read", "get")
     return is_update and any(
         type(value) is int and column_names.is_result_column_name(name) for name, value in event.items()
@@ -379,7 +379,7 @@ def _iter_client_events(raw_events: NumberedEvents, skipped: IgnoredTally) -> It
 
 
 def _normalize_event(raw_event: Mapping[Any, Any]) -> dict[str, Any]:
-    """Translates an event to Splitbrain's field names and conventions, with the same aliases as for table columns."""
+    """Converts a raw event to Splitbrain's standard field names and event types."""
     event = strip_edn_keyword_colons(raw_event)
     if "type" in event and event["type"] not in TYPES:
         event["type"] = normalize_event_type(event["type"])
@@ -440,7 +440,7 @@ def _pair_keyed_events(events: NumberedEvents) -> History:
 
 def _split_keys_from_operations(history: History) -> History:
     """Splits [key value] pairs in a history that was read from a table, as the general reader does for events."""
-    columns = history.columns  # Building the columns also enforces the nesting limit.
+    columns = history.columns  # This also raises an error if a value is nested too deeply.
     if columns.key[:1].any() or not has_key_value_pairs(columns):
         return history
     return History(_split_key_from_operation(op) for op in history).with_notes_of(history)

@@ -49,7 +49,7 @@ def are_http_statuses(values: Iterable[Any]) -> bool:
 
 
 def has_http_outcomes(history: History) -> bool:
-    """Returns whether `apply_http_statuses` found statuses in this history."""
+    """Returns whether the outcomes of the history's operations were derived from HTTP statuses."""
     return any(_WARNING in warning for warning in history.warnings)
 
 
@@ -90,7 +90,7 @@ def _get_extra_field(op: Op, name: str) -> Any:
 
 
 def _apply_status_field(history: History, name: str) -> History:
-    # If the successes of a function have a status, then a call without a status or a result got no response.
+    # For functions whose successful calls record a status, a call with no status and no result got no response.
     functions_with_status = {op.f for op in history if outcome_of_status(status_code(_get_extra_field(op, name))) == OK}
     operations = []
     no_response_count = 0
@@ -134,10 +134,11 @@ def _apply_status_to_operation(op: Op, name: str) -> Op:
             return msgspec.structs.replace(op, result=True)
         return op
     if code in REFUSALS and f == "cas" and op.type == OK and op.result in (None, op.value):
-        return msgspec.structs.replace(op, result=False, error=None)  # The models check a cas that returns false.
+        # Record the refusal as a cas that returned false, so that the model checks whether it was justified.
+        return msgspec.structs.replace(op, result=False, error=None)
     if op.error is None:
         op = msgspec.structs.replace(op, error=value)
-    elif code in REFUSALS:  # The error text alone may not show that the server refused the request.
+    elif code in REFUSALS:  # Keep the status too: the error text may not show that the request was refused.
         op = msgspec.structs.replace(op, result_fields={**(op.result_fields or {}), "status": code})
     if op.type == OK:
         return _with_outcome(op, outcome)

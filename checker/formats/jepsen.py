@@ -138,7 +138,7 @@ def _decode_simple_lines(lines: Sequence[str]) -> list[FastEvent]:
     if not lines:
         return []
     segments = "\n".join(lines).split('"')  # The odd-numbered segments are the contents of strings.
-    # Every second piece is a run of EDN keywords or symbols that needs translating.
+    # After the split, the odd-numbered pieces are the EDN keywords and symbols.
     pieces = _SYMBOLS.split("\0".join(segments[::2]))
     pieces[1::2] = map(_symbols_to_json, pieces[1::2])
     segments[::2] = "".join(pieces).replace('"time":-1', '"time":null').replace(" ", ",").split("\0")
@@ -149,7 +149,7 @@ def _decode_simple_lines(lines: Sequence[str]) -> list[FastEvent]:
 def _symbols_to_json(text: str) -> str:
     """Translates a match of `_SYMBOLS` to JSON. For example, `, :type :ok` becomes `,"type":"ok"`."""
     symbols = text.strip("{, ").split(" ")
-    if text[0] not in "{,":  # Without a leading brace or comma, the symbols are values and not field names.
+    if text[0] not in "{,":  # Field names always follow a brace or a comma, so these symbols are values.
         json_values = ",".join(_JSON_CONSTANTS.get(symbol, f'"{symbol}"') for symbol in symbols)
         if text[-1] == " ":
             json_values += ","

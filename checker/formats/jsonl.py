@@ -79,9 +79,9 @@ def decode_json_lines_block(block: bytes, line_count: int) -> list[FastEvent]:
         events = list(_decode_lines(block))
     except (ValueError, RecursionError):  # msgspec's errors and UnicodeDecodeError are all ValueErrors.
         raise FastPathError from None
-    # msgspec also accepts empty lines, two objects on a line, and objects that span lines; the general reader must
-    # handle these. If every line starts with "{" and ends with "}", no object can span lines, because "}" followed by
-    # "{" is not valid JSON inside an object.
+    # msgspec is too lenient: it accepts empty lines, two objects on one line, and objects that span lines.
+    # So require that every line starts with "{" and ends with "}", and that there is one event per line.
+    # No object can then span lines, because "}" followed by "{" is not valid JSON inside an object.
     opening_count = block.count(b"\n{") + block.startswith(b"{")
     closing_count = block.count(b"}\n") + block.endswith(b"}")
     if not len(events) == opening_count == closing_count == line_count:

@@ -97,9 +97,9 @@ def _iter_rows(frame: Any) -> Iterator[tuple[int, dict[Any, Any]]]:
 
 
 def _row_to_event(row: dict[str, Any], line: int) -> dict[str, Any]:
-    """Converts a row of an event table, in which values, errors and non-string keys are stored as JSON.
+    """Converts a data frame row to an event, and decodes the JSON text in its `value` and `error` cells.
 
-    Keys are not decoded, so 7 and "7" become the same key. No run uses both.
+    The `key` cell stays text, so the keys 7 and "7" become the same. Splitbrain's runs never use both.
     """
     event = {name: cell for name, cell in row.items() if name in EVENT_FIELDS and cell is not None}
     event = {name: cell for name, cell in event.items() if cell != "" or name in {"f", "key"}}

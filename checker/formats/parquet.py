@@ -59,7 +59,7 @@ def write_parquet_history(history: History, file: BinaryIO) -> list[str]:
 
 
 def _null_sentinel(column_name: str) -> int:
-    """Returns the number that `Columns` stores in place of a Parquet null."""
+    """Returns the integer that stands for null in this column of the in-memory history."""
     if column_name == "returned":
         return NEVER
     return UNKNOWN
@@ -82,7 +82,7 @@ def _encode_dictionary_column(codes: Any, dictionary: Any) -> Any:
 
     used_codes, indices = np.unique(codes, return_inverse=True)
     entries = dictionary.take(pa.array(used_codes))
-    # A Parquet dictionary cannot contain nulls, so null entries are removed and the indices to them become null.
+    # A Parquet dictionary cannot contain nulls. So drop its null entries, and set the rows that used them to null.
     is_null = entries.is_null().to_numpy(zero_copy_only=False)
     new_index = np.cumsum(~is_null) - 1
     masked_indices = pa.array(new_index[indices].astype(np.int32), mask=is_null[indices])

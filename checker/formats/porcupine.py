@@ -195,7 +195,7 @@ def load(source: Source) -> History:
     except (ValueError, LookupError, TypeError) as error:
         expected = '{"Partitions": [{"History": [...]}]}'
         raise HistoryError(f"not a page of Porcupine: expected {expected} ({type(error).__name__}: {error})") from None
-    if all_from_metadata:  # The metadata includes each operation's position.
+    if all_from_metadata:  # Splitbrain wrote this file, so the operations already have their positions in the history.
         history = History(operations)
     else:
         history = _order_by_page_position(operations, spans)
@@ -255,7 +255,7 @@ def _parse_row(row: dict[str, Any], key: int | None) -> Op:
 
 
 def _parse_description(description: str, key: int | None) -> Op:
-    """Parses a description into an operation that has no process and no times yet."""
+    """Parses a Porcupine description such as `put('x') -> ok` into an operation. The caller sets process and times."""
     match = _DESCRIPTION.fullmatch(description)
     if match is None:
         raise HistoryError(f"expected a description such as put('x') -> ok, this is {description[:40]!r}")
@@ -276,7 +276,10 @@ def _parse_description(description: str, key: int | None) -> Op:
 
 
 def _parse_call(f: str, arguments: list[Any], key: Any) -> Op:
-    """Builds an indeterminate operation. The first argument of a key-value function replaces the partition's key."""
+    """Builds an operation from a call such as `put('k', 'v')`, with its outcome still unknown.
+
+    For put, append and get, the first argument is the key, and overrides `key`.
+    """
     if (f in {"put", "append"} and len(arguments) > 1) or (f == "get" and arguments):
         key = freeze(arguments[0])
         arguments = arguments[1:]

@@ -144,9 +144,9 @@ def _insert_invocations(completions: NumberedEvents) -> NumberedEvents:
 
 
 def _reject_ambiguous_pairs(operations: list[Op]) -> None:
-    """Raises `HistoryError` if all values are pairs, which may or may not mean [key value].
+    """Raises `HistoryError` if a history without invocations has only two-element lists as values.
 
-    Normally, reads that are invoked with [key nil] settle this question, but this history has no invocations.
+    Such a list could be a [key value] pair or a plain value. Only the invocation of a read, [key nil], would tell.
     """
     successful = [op for op in operations if op.type == OK and op.key is None and not is_transaction(op.value)]
     if any(op.f == "read" for op in successful) and all(is_two_element_list(op.value) for op in successful):

@@ -70,9 +70,10 @@ def _sort_events(columns: Columns) -> tuple[Integers, npt.NDArray[np.bool_]]:
 
 
 def _rows_with_info_event(columns: Columns) -> Integers:
-    """Returns the rows of the indeterminate operations that had an `info` event, in the order of those events.
+    """Returns the row numbers of the operations that ended with an `info` event, in the order of those events.
 
-    The event itself is not stored, but any data that only a completion can supply shows that there was one.
+    The history does not store `info` events. An indeterminate operation had one if it has a return time, a return
+    index, an error or a result.
     """
     has_completion_data = (
         (columns.return_index != UNKNOWN)
@@ -87,10 +88,10 @@ def _rows_with_info_event(columns: Columns) -> Integers:
 
 
 def _info_event_positions(columns: Columns, rows: Integers) -> Integers:
-    """Chooses where in the event order to write each `info` event: in the unused positions first, then at the end.
+    """Chooses a position in the event order for each `info` event.
 
-    The only requirement is that an `info` event comes after its invocation. If the history was built from events, the
-    unused positions are exactly the original positions of the `info` events.
+    An `info` event only has to come after its invocation. Positions that no other event uses are filled first: if the
+    history was read from events, the `info` events were originally there. The remaining ones go at the end.
     """
     used = np.concatenate([columns.invoked, columns.returned[columns.returned < NEVER]])
     end = int(used.max(initial=-1)) + 1
@@ -162,7 +163,7 @@ def describe_information_lost(history: History, format_name: str) -> list[str]:
 def remove_fail_and_info_events(history: History, format_name: str) -> tuple[History, list[str]]:
     """Adapts a history to a format that has numeric process IDs and no `fail` or `info` events.
 
-    Returns the adapted history and all loss messages.
+    Returns the adapted history, and messages that tell the user what information was lost.
     """
     history, renumbering_messages = renumber_processes(history, format_name)
     history, info_messages = _start_new_process_after_info(history, format_name)
@@ -177,7 +178,10 @@ def remove_fail_and_info_events(history: History, format_name: str) -> tuple[His
 
 
 def _start_new_process_after_info(history: History, format_name: str) -> tuple[History, list[str]]:
-    """Gives a process a new number after each `info` operation, for formats in which that operation stays pending."""
+    """Gives a process a new ID after each indeterminate operation, as Jepsen does.
+
+    In a format without `info` events that operation stays pending, so its process cannot invoke another one.
+    """
     first_unused = next_number = int(history.columns.process.max(initial=0)) + 1
     numbers: dict[int | str, int | str] = {}
     operations = []
@@ -193,8 +197,9 @@ def _start_new_process_after_info(history: History, format_name: str) -> tuple[H
 
 
 def renumber_processes(history: History, format_name: str) -> tuple[History, list[str]]:
-    """Renumbers all processes from 0 if any has a name or a negative number. Returns the history and a message about
-    that.
+    """Renumbers the processes from 0, unless all process IDs are already non-negative integers.
+
+    Returns the history, and a message for the user if it was renumbered.
     """
     if np.all(history.columns.process >= 0):
         return history, []
@@ -211,7 +216,7 @@ def renumber_processes(history: History, format_name: str) -> tuple[History, lis
 
 
 def can_write_as_key_value_pairs(history: History) -> bool:
-    """Checks whether the reader would recognize the keys if values were written as Jepsen's [key value] pairs."""
+    """Checks whether the history can be written with Jepsen's [key value] pairs and still be read back correctly."""
     columns = history.columns
     read_arguments = columns.value[columns.f == columns.function_code("read")]
     return bool(len(read_arguments) and np.all(columns.key != NONE_CODE) and np.all(read_arguments == NONE_CODE))
@@ -231,12 +236,12 @@ def require_json_representable(value: Any, line: int | None = None) -> None:
         raise HistoryError(f"JSON can't hold {value!r}: expected numbers, strings, lists and maps", line)
 
 
-def format_micro_operation_names(f: str, value: Any, *, keywords: bool) -> Any:
+def format_micro_operation_names(function_name: str, value: Any, *, keywords: bool) -> Any:
     """Turns the step names of a transaction into keywords (for EDN) or plain strings (for JSON).
 
     A value that is not a transaction is returned unchanged.
     """
-    if f != "txn" or not is_transaction(value):
+    if function_name != "txn" or not is_transaction(value):
         return value
     steps = []
     for name, *arguments in value:

@@ -67,8 +67,9 @@ class Bank(Model):
             self.init = _make_balances_state(balances)
 
     def judge(self, history: History, meter: BudgetMeter) -> Verdict | None:
-        """Checks the balances in each read. If they pass and linearizability is required, leaves the verdict to the
-        search.
+        """Checks the balances in each read, and returns the verdict.
+
+        Returns None if the balances are correct and `linearizable` is set. The linearizability search then decides.
         """
         verdict = Verdict(verdict=VALID, model=self.name, way="totals", operations=len(history))
         reads = [op for op in history if op.f == "read" and op.type == OK]
@@ -178,10 +179,11 @@ class Bank(Model):
         return _make_balances_state(balances)
 
     def _step_transfer_before_read(self, state: _UnknownBalances, op: Op) -> State | None:
-        """Records a transfer that happens while the balances are still unknown, before the first read.
+        """Applies a transfer before the first read, while the balances are still unknown.
 
-        An account whose net change fell to -m must have started with at least m. These minimum balances together must
-        not exceed the total, unless negative balances are allowed.
+        The transfers imply minimum initial balances: an account that has sent 5 and received nothing started with at
+        least 5. The transfer is illegal if these minimums exceed the bank's total, unless negative balances are
+        allowed.
         """
         source, target, amount = _parse_transfer(op.value)
         source = _account_name(source)

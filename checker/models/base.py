@@ -51,11 +51,11 @@ class Effect(NamedTuple):
 
 
 class Assignment(NamedTuple):
-    """The states that many operations require and produce, as arrays with one entry per operation; see `Effect`.
+    """The `Effect` of every operation in a history, as arrays with one entry per operation.
 
-    States are represented by numbers, and `NO_STATE` stands for `NOTHING`. `matters` is False for operations that
-    appear in no linearization, such as failures that observed nothing. `initial` is the number of the initial state,
-    and `states` is the count of state numbers.
+    Each state is encoded as a number, and `NOTHING` as `NO_STATE`. `matters` is False for operations that no
+    linearization contains, such as failures that observed nothing. `initial` is the number of the initial state, and
+    `states` says how many state numbers there are.
     """
 
     requires: Integers
@@ -149,7 +149,10 @@ class Model:
         return None
 
     def observes(self, op: Op) -> bool:
-        """Returns whether this failed operation still observed the state. If so, it is passed to `step`."""
+        """Returns whether a failed operation reveals the state, as a cas does when its error has the current value.
+
+        Only such failed operations are passed to `step`.
+        """
         return False
 
     def judge(self, history: History, meter: BudgetMeter) -> Verdict | None:
@@ -284,15 +287,15 @@ def _select_suspect_operations(history: History, model: Model) -> Iterable[Op]:
     return (operations[row] for row in np.flatnonzero(is_suspect).tolist())
 
 
-def is_override_consistent_with_subclass(model: type[Model], hook: str, dependencies: set[str]) -> bool:
-    """Returns whether the model's override of the optional method `hook` is safe to use.
+def is_override_consistent_with_subclass(model: type[Model], method_name: str, dependencies: set[str]) -> bool:
+    """Returns whether the model's override of the optional method `method_name` is safe to use.
 
     For example, `assignment` is a vectorized copy of the logic in `effect`. If a subclass overrides only `effect`, the
-    inherited `assignment` is out of date and must not be used. `dependencies` names the methods that `hook` copies. The
-    result is also False if the model does not override `hook` at all.
+    inherited `assignment` is out of date and must not be used. `dependencies` names the methods that `method_name`
+    copies. The result is also False if the model does not override `method_name` at all.
     """
     for cls in model.__mro__:
-        if hook in vars(cls):
+        if method_name in vars(cls):
             return cls is not Model
         if vars(cls).keys() & dependencies:
             return False

@@ -130,7 +130,7 @@ _ALTERNATIVES = {
     "stack": ("queue", "unordered-queue"),
     "mutex": ("reentrant-lock", "semaphore"),
     "rw-register": ("long-fork",),
-    # An acquire may return a lease instead of a fencing token, so the owner lock is an alternative.
+    # The number that an acquire returns may be a lease instead of a fencing token.
     "fencing-lock": ("owner-lock",),
     "comments": ("cas-register",),
 }
@@ -148,7 +148,7 @@ def find_models_supporting_functions(functions: Collection[str]) -> list[str]:
     model that checks each key separately beats one that needs the whole history, which would mistake plain reads and
     writes for transactions. Finally, the models in `_SECONDARY_MODELS` are returned only if no other model is left.
     """
-    # The versioned model is left out: it is inferred from a history's fields and values, not from function names.
+    # Skip the `Versioned` model: it is recognized by version fields in the history, not by function names.
     models = {name: model for name, model in MODELS.items() if model is not Versioned}
     names = [name for name, model in models.items() if (model.functions | model.unfolds).issuperset(functions)]
     if not names:
@@ -187,7 +187,8 @@ def infer_model_name(history: History) -> str:
         if _accepts_history(name, history) and make_model(name).suits(history):
             return name
     if len(suitable) == 1:
-        return suitable[0]  # The model rejects one of the operations, and the check will report that as an error.
+        # This model cannot handle some operation. Return it anyway, so that the check reports which one.
+        return suitable[0]
     raise ModelError(
         f"model {candidates[0]} knows the functions of this history ({function_list}), "
         "but the responses do not fit it: "

@@ -32,13 +32,13 @@ also see all rows that were acknowledged before that row's write began.
     options = frozenset({"linearizable"})
 
     def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
-        """Checks that a read which sees a row also sees all rows acknowledged before that row's write began.
+        """Checks that rows become visible in real-time order.
 
-        For each read, only the visible row whose write began last is checked, because the other rows require a subset
-        of the same earlier rows.
+        If row A was acknowledged before the write of row B began, a read that sees B must also see A. For each read, it
+        is enough to check this with the visible row whose write began last as B.
         """
         writes = [op for op in operations if op.f == "write" and op.type != FAIL]
-        # If a row was written several times, keep the first write: it requires the fewest other rows to be visible.
+        # If a row was written several times, use its first write, which gives the most lenient check.
         first_writes: dict[Hashable, Op] = {}
         for op in writes:
             first_writes.setdefault(freeze(op.value), op)
@@ -138,9 +138,9 @@ increments in the same order.
     fixed_init_reason = "each key is assumed to start at the lowest number observed for it"
 
     def judge(self, history: History, meter: BudgetMeter) -> Verdict:
-        """Checks the history as register transactions: an inc reads one number and writes the next.
+        """Checks the history as read/write transactions, in which an increment reads n and writes n + 1.
 
-        Each number also serves as the revision that orders the versions of its key.
+        The numbers also give the order of each key's versions.
         """
         return super().judge(History([*_to_register_transactions(history)]), meter)
 
@@ -184,7 +184,10 @@ def _to_register_transactions(history: History) -> Iterator[Op]:
 def _to_micro_operations(
     op: Op, initial: Mapping[Hashable, int], write_counts: Counter[tuple[Hashable, int]]
 ) -> list[list[Any]]:
-    """Converts a successful operation to `[function, key, value, revision]` items, and counts its writes."""
+    """Converts a successful read or increment to micro-operations of the form `[function, key, value, revision]`.
+
+    Updates `write_counts`, which records how many increments wrote each number to each key.
+    """
     mops: list[list[Any]] = []
     for key, number in op.result.items():
         before = _get_number_before_inc(op, number)
@@ -199,8 +202,8 @@ def _to_micro_operations(
         if count == 1:
             mops.append(["w", key, number, number])
         else:
-            # If a second inc returns the same number, an update was lost. The two writes still need distinct values for
-            # the analysis.
+            # Two increments returned the same number, so an update was lost.
+            # The cycle search needs unique values, so add a count to this write's value.
             mops.append(["w", key, [number, count], number])
     return mops
 

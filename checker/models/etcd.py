@@ -104,7 +104,10 @@ class EtcdModel(BuiltInModel):
         return after
 
     def respond(self, state: EtcdState, f: str, request: Mapping[str, Any]) -> tuple[EtcdState, dict[str, Any] | None]:
-        """Returns the state after a request and the response, which is None if etcd would reject the request."""
+        """Executes a request.
+
+        Returns the new state and the response, which is None if etcd would reject the request.
+        """
         if f == RANGE:
             return state, _read_at_revision(state, request)
         if f == TRANSACTION:
@@ -148,14 +151,14 @@ class EtcdModel(BuiltInModel):
         return state, {"Revision": state.revision, "Failure": failed, "Results": results}
 
     def _commit_revision(self, state: EtcdState, keys: Entries) -> EtcdState:
-        """Returns the state at the next revision, which contains these keys."""
+        """Returns a new state with the revision incremented and `keys` as the contents of the store."""
         past = state.past
         if self._may_be_read_later(state.revision):
             past = (*past, (state.revision, state.keys))
         return state._replace(revision=state.revision + 1, keys=keys, past=past)
 
     def _may_be_read_later(self, revision: int) -> bool:
-        """Returns whether the state has to keep the contents of this revision for a later range request."""
+        """Returns whether a later range request may read this old revision. If so, a snapshot of it must be kept."""
         return True
 
     def readonly(self, op: Op) -> bool:
@@ -210,7 +213,7 @@ class _NarrowedEtcd(EtcdModel):
         if op.f == RANGE:
             self._record_range(op.value, op.result)
         elif has_put or any(result.get("Deleted") for result in results):
-            # The response shows that this transaction created the revision, wherever the transaction is linearized.
+            # This transaction changed the store, so it created the revision in its response.
             self._acknowledged_revisions.add(op.result.get("Revision") or 0)
         for step, result in zip(steps, results, strict=False):
             self._record_range(step.get("Range") or {}, result)
@@ -241,12 +244,12 @@ class _NarrowedEtcd(EtcdModel):
         return revision in self._requested_revisions
 
 
-def hash_value_if_long(recorded: Mapping[str, Any] | None) -> Any:
+def hash_value_if_long(recorded_value: Mapping[str, Any] | None) -> Any:
     """Returns a short value itself, and a long one as ("hash", hash), because responses record only its hash."""
-    recorded = recorded or {}
-    if recorded.get("Hash"):
-        return ("hash", recorded["Hash"])
-    value = recorded.get("Value") or ""
+    recorded_value = recorded_value or {}
+    if recorded_value.get("Hash"):
+        return ("hash", recorded_value["Hash"])
+    value = recorded_value.get("Value") or ""
     data = value.encode()
     if len(data) < _MIN_HASHED_BYTES:
         return value

@@ -30,16 +30,18 @@ def normalize_history_functions(history: History, model: Model) -> History:
     return _build_expanded_history(operations, expansions)
 
 
-def normalize_function_name(f: str, model: Model | None) -> str:
+def normalize_function_name(function_name: str, model: Model | None) -> str:
     """Matches a function name without regard to case, as the table reader does: `PUT` is `put`, `getall` `getAll`."""
     if model is None:
-        return f.casefold()
-    if f in model.functions:
-        return f
+        return function_name.casefold()
+    if function_name in model.functions:
+        return function_name
     names = {*model.functions, *model.aliases, *model.unfolds}
-    if f in names:
-        return f
-    return next((name for name in sorted(names) if name.casefold() == f.casefold()), f.casefold())
+    if function_name in names:
+        return function_name
+    return next(
+        (name for name in sorted(names) if name.casefold() == function_name.casefold()), function_name.casefold()
+    )
 
 
 def resolve_function_alias(op: Op, model: Model) -> Op:
@@ -81,7 +83,7 @@ def _build_expanded_history(operations: Sequence[Op], expansions: Sequence[Seque
                 f"the {op.f} of process {op.process} ran concurrently with others, "
                 "so the order of its parts was not used"
             )
-        # Operations are identified by the positions of their events, so no two parts may share a position.
+        # Give each sub-operation its own event positions, because positions serve as operation IDs.
         for index, part in enumerate(parts):
             if ran_alone:
                 expanded.append(_reposition_sub_operation(part, op, start + 2 * index, start + 2 * index + 1))
@@ -95,9 +97,9 @@ def _build_expanded_history(operations: Sequence[Op], expansions: Sequence[Seque
 
 
 def _reposition_sub_operation(part: Op, original: Op, invoked: int, returned: int | None) -> Op:
-    """Moves one step of a composite operation to new positions in the event order.
+    """Returns a sub-operation, such as one dequeue of a drain, with new positions in the event order.
 
-    The step keeps the event indices of the composite operation `original`, because messages refer to those.
+    It keeps the event indices of the whole operation, `original`, so that messages point to the recorded events.
     """
     invoke_index = original.invoke_index
     if invoke_index is None:

@@ -27,7 +27,7 @@ class KeyAnomaly(NamedTuple):
 
 
 class KeyAnalysis(NamedTuple):
-    """The anomalies of one key. `unknown_reason` is set if the key cannot be shown to be valid."""
+    """The anomalies found in one key. If the check was inconclusive, `unknown_reason` says why."""
 
     anomalies: Sequence[KeyAnomaly] = ()
     unknown_reason: str | None = None
@@ -57,8 +57,8 @@ def make_invalid_read_anomaly(kind: str, error: str, *operations: Op) -> KeyAnal
 class InvariantModel(BuiltInModel):
     """Base class for models that look for anomalies in each key's operations, instead of searching for an order.
 
-    A subclass that also has a `step` can offer the option `linearizable`, which runs the search instead. The class
-    attributes `waits` and `any_start` describe `analyze_key`, so that option turns them off.
+    A subclass that defines `step` can also offer the option `linearizable`, which runs the linearizability search
+    instead. That option resets the flags `waits` and `any_start`, because they only apply to the anomaly check.
     """
 
     algorithm = "answers"

@@ -59,7 +59,7 @@ class KafkaMessage(NamedTuple):
 
 
 class _KafkaTransaction(NamedTuple):
-    """An operation with its messages. `is_committed` is true if the messages that it sent must be in the logs."""
+    """An operation and the messages that it sent and polled. `is_committed` means that its sends took effect."""
 
     op: Op
     sent: list[KafkaMessage]
@@ -81,7 +81,7 @@ class Kafka(InvariantModel):
         return None
 
     def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
-        """Finds the anomalies that the module's docstring lists, and merges those of the same kind."""
+        """Finds all anomalies, such as lost writes and cycles, and merges those of the same kind."""
         transactions = _parse_transactions(meter.iter_with_budget(operations))
         logs = _LogIndex(transactions)
         anomalies = [
@@ -147,7 +147,7 @@ def _get_completed_micro_operations(op: Op) -> Any:
 
 
 def _to_micro_operations(op: Op, payload: Any) -> Any:
-    """Converts the value or result of `op` to a list of micro-operations. A send or poll with a key is wrapped."""
+    """Converts the value or result of `op` to a list of micro-operations, such as `[["send", key, message]]`."""
     if op.key is None or op.f not in {"send", "poll"}:
         return payload
     if op.f == "send":
@@ -158,7 +158,7 @@ def _to_micro_operations(op: Op, payload: Any) -> Any:
 
 
 def _is_seeking_poll(op: Op) -> bool:
-    """Returns whether the operation polls everything from a given offset on, whatever its consumer's position was."""
+    """Returns whether the operation is a poll that first seeks to a given offset, and reads the rest of the log."""
     return op.f == "poll" and op.key is not None and op.value is not None
 
 
@@ -167,7 +167,10 @@ def _message_ids(messages: Iterable[KafkaMessage]) -> set[_MessageId]:
 
 
 def _parse_transactions(operations: Iterable[Op]) -> list[_KafkaTransaction]:
-    """Parses sends and polls. An indeterminate operation committed if a successful one polled any of its messages."""
+    """Parses the sends and polls of each operation.
+
+    An indeterminate operation counts as committed if a successful poll returned one of the messages that it sent.
+    """
     parsed = [(op, *_parse_messages(op)) for op in operations if op.f in _TRANSACTION_FUNCTIONS]
     polled_ids = _message_ids(message for op, _, polled in parsed if op.type == OK for message in polled)
     transactions = []
@@ -239,9 +242,9 @@ class _LogIndex:
         return None
 
     def distance_between(self, first: KafkaMessage, second: KafkaMessage) -> int | None:
-        """Returns how far `second` comes after `first`, or None if an offset is unknown.
+        """Returns how many messages `second` comes after `first` in the log, or None if an offset is unknown.
 
-        Only offsets that are known to hold a message count, because Kafka's offsets have gaps.
+        Kafka's offsets have gaps, so this counts the known messages instead of subtracting the offsets.
         """
         first_offset = self.resolve_offset(first)
         second_offset = self.resolve_offset(second)
@@ -288,11 +291,11 @@ class _PollIndex:
 
     def __init__(self, transactions: Sequence[_KafkaTransaction], logs: _LogIndex) -> None:
         self.polled: set[_MessageId] = set()
-        # For each key, the last successful poll that seeks to an offset. Such a poll counts as a read of the whole log.
+        # For each key, the last successful poll that began with a seek. Such a poll counts as a read of the whole log.
         self.last_full_polls = {
             format_ignoring_type(op.key): op for op, *_ in transactions if _is_seeking_poll(op) and op.type == OK
         }
-        # The messages returned by a seeking poll, or by a poll that began after the last seeking poll of their key.
+        # Messages that were still in the log: a poll with a seek returned them, or any poll after the last seek did.
         self.survivors: set[_MessageId] = set()
         # For each key, the highest offset that a successful operation polled, and that operation.
         self.highest_offsets: dict[str, tuple[int, Op]] = {}
@@ -339,7 +342,7 @@ def _find_lost_writes(transactions: Sequence[_KafkaTransaction], logs: _LogIndex
 
 
 def _describe_commit(op: Op) -> str:
-    """Returns a phrase that explains why the operation's messages must be in the logs."""
+    """Returns a phrase that says how the send is known to have taken effect, such as "was acknowledged at 2 s"."""
     if op.type == OK:
         return f"was acknowledged {text_formatting.format_completion_time(op)}"
     return "took effect, as another message of the same operation was polled,"
@@ -358,7 +361,7 @@ def _find_order_anomalies(
     """Checks that each process sends and polls a key at increasing offsets, and that its polls skip no message."""
     may_rebalance = any(op.f == "subscribe" for op in operations)
     successful = {transaction.op.invoked: transaction for transaction in transactions if transaction.op.type == OK}
-    # Maps a process, and then ("send" or "poll", key), to the latest such message and its operation.
+    # For each process, the last message that it sent and the last that it polled on each key, with their operations.
     latest_by_process: dict[int | str, dict[tuple[str, str], tuple[KafkaMessage, Op]]] = defaultdict(dict)
     timed_out: set[int | str] = set()
     for op in operations:
@@ -436,10 +439,10 @@ def _find_cycles(transactions: Sequence[_KafkaTransaction], meter: BudgetMeter) 
         sorter.prepare()
     except CycleError as error:
         cycle = error.args[1][:0:-1]  # The slice reverses the cycle and drops its repeated first node.
-    # Maps a transaction to the earliest position at which it can take effect, and to the transaction that sets this
-    # bound.
+    # For each transaction: the earliest position at which it can take effect, and which transaction forces that.
     earliest: dict[int, tuple[int, int]] = {}
-    while ready := sorter.get_ready():  # This visits every transaction that does not depend on a cycle.
+    # Visits the transactions in topological order. Those in or after a cycle are never ready.
+    while ready := sorter.get_ready():
         for index in meter.iter_with_budget(ready):
             op = transactions[index].op
             point, cause_index = max([(op.invoked, index), *(earliest[sender] for sender in dependencies[index])])
@@ -453,7 +456,7 @@ def _find_cycles(transactions: Sequence[_KafkaTransaction], meter: BudgetMeter) 
                 f"that process {cause.process} began only {text_formatting.format_invocation_time(cause)}"
             )
             yield KeyAnomaly("G1c-realtime", text, [cause, op])
-            # Reset the bound, so that transactions which depend on this one do not report the same anomaly again.
+            # Pretend that this transaction took effect in time, so that its dependents do not repeat the anomaly.
             earliest[index] = op.invoked, index
         sorter.done(*ready)
     if cycle:
@@ -464,7 +467,10 @@ def _find_cycles(transactions: Sequence[_KafkaTransaction], meter: BudgetMeter) 
 
 
 def _write_read_dependencies(transactions: Sequence[_KafkaTransaction]) -> dict[int, set[int]]:
-    """Maps the index of each transaction to the indices of the other transactions whose messages it polled."""
+    """Returns the write-read dependencies: for each transaction, the transactions that sent the messages it polled.
+
+    Transactions are identified by their indices in `transactions`.
+    """
     senders: dict[_MessageId, int] = {}
     for index, (op, sent, _, _) in enumerate(transactions):
         if op.type != FAIL:

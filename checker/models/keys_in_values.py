@@ -103,7 +103,7 @@ def reject_reads_with_key_like_arguments(history: History, model: Model) -> None
 
 
 def _has_argument_distinct_from_result(op: Op) -> bool:
-    """Returns whether the value differs from the result. Some recorders copy the result into the invocation."""
+    """Returns whether a successful read has a real argument. Some recorders just copy the result into the argument."""
     return op.type == OK and op.value is not None and freeze(op.value) != freeze(op.result)
 
 
@@ -112,7 +112,7 @@ def _is_lookup_by_key(op: Op) -> bool:
 
 
 def _lookup_key(op: Op) -> Any:
-    """Returns the key that a read asks for. Its value is either the key or, as in `jepsen.independent`, [key, nil]."""
+    """Returns the key from a read's argument, which is either the key itself or [key, nil]."""
     if isinstance(op.value, list | tuple) and len(op.value) == 2 and op.value[1] is None:
         return op.value[0]
     return op.value

@@ -47,7 +47,10 @@ class Mutex(_LockModel):
         return None
 
     def suits(self, history: History) -> bool:
-        """Returns False if acquires return fencing tokens. The results 1, 0 and the process ID are not tokens."""
+        """Returns False if successful acquires return numbers that look like fencing tokens.
+
+        The results 0 and 1 and the caller's process ID do not count as tokens.
+        """
         acquires = (op for op in history if op.f in {"acquire", *_ACQUIRE_ALIASES} and op.type == OK)
         granted = [op for op in acquires if op.result is not False]
         are_numbers = all(op.value is None and is_integer(op.result) for op in granted)
@@ -112,7 +115,7 @@ class ReentrantLock(OwnerLock):
         return (holder, depth)
 
     def effect(self, op: Op) -> Effect | None:
-        """Returns None, because the next state depends on the current depth."""
+        """Returns None, because the next state depends on how many times the lock is already held."""
         return None
 
     def describe(self, state: State) -> str:
@@ -169,10 +172,9 @@ earlier tokens.
         return text
 
     def refuses(self, op: Op) -> str:
-        # An acquire that returns false was normally refused. There are two exceptions, in which false is a malformed
-        # token.
-        # Splitbrain's own runs record a refusal as a failed operation instead.
-        # A user-defined subclass gets no interpretation of results at all.
+        # An acquire that returns false was normally refused, but in two cases false is a malformed token.
+        # Splitbrain's own runs never use false: they record a refusal as a failed operation.
+        # A user-defined subclass of this model never treats a result as a refusal.
         is_refusal = op.result is False and not op.workload and is_builtin_model(self)
         if op.f == "acquire" and op.type == OK and not is_integer(op.result) and not is_refusal:
             return f"an acquire must return its token, an integer, this is {op.result!r}"

@@ -55,8 +55,8 @@ class LongFork(BuiltInModel):
                     )
                     return verdict
                 writer = writers.get((key, value))
-                # A value that was never written is an anomaly only if its key has some write. Otherwise the history may
-                # be partial.
+                # Report a read of a never-written value only if the history has some write to that key.
+                # If the key has no writes at all, they may simply be missing from a partial history.
                 if writer is None and value is not None and key in written_keys:
                     message = f"{_describe_read(op, key, value)}, which nobody wrote"
                     return _mark_invalid(verdict, "garbage-read", [op], message)
@@ -77,7 +77,10 @@ class LongFork(BuiltInModel):
         return verdict
 
     def suits(self, history: History) -> bool:
-        """Returns whether each transaction either only reads, or is a single write of a key that no other writes."""
+        """Returns whether the history looks like the long-fork workload.
+
+        Every transaction must be read-only or a single write, and no key may be written twice.
+        """
         written_keys = set()
         for op in history:
             keys = [freeze(key) for function, key, *_ in op.value or () if function in WRITES]
@@ -94,7 +97,10 @@ class LongFork(BuiltInModel):
 
 
 def _index_writes(history: History) -> tuple[Mapping[Hashable, Op], set[Hashable]]:
-    """Returns the writer of each (key, value), preferring one that did not fail, and the keys that have a write."""
+    """Returns a map from (key, value) to the operation that wrote it, and the set of all written keys.
+
+    If several operations wrote the same value, one that did not fail is preferred.
+    """
     writers: dict[Hashable, Op] = {}
     written_keys = set()
     for op in history:
@@ -159,7 +165,10 @@ def _find_two_key_fork(write_order: _WriteOrder) -> tuple[list[Op], str] | None:
 
 
 def _find_longer_fork(write_order: _WriteOrder) -> tuple[list[Op], str] | None:
-    """Returns reads whose orders of the writes form a cycle, and an explanation."""
+    """Looks for a long fork over more than two keys: reads that order the writes in a cycle.
+
+    Returns those reads and an explanation, or None.
+    """
     sorter: TopologicalSorter[Hashable] = TopologicalSorter()
     for earlier, later in write_order:
         sorter.add(later, earlier)

@@ -56,7 +56,7 @@ def _is_same_micro_operation(requested: Any, completed: Any) -> bool:
         return True
     length = 3
     if completed and isinstance(completed[0], str) and completed[0] in READS:
-        length = 2  # Only the completion of a read has a value, so just the function and the key are compared.
+        length = 2  # A read has no value in its invocation, so compare only the function and the key.
     if tuple(requested[:length]) == tuple(completed[:length]):
         return True
     return freeze(requested[:length]) == freeze(completed[:length])

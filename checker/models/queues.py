@@ -25,9 +25,9 @@ EMPTY = "empty"
 class QueueMarker(enum.Enum):
     """A placeholder that the queue models store between the real elements of a state."""
 
-    # Replaces an element that is never removed and all elements after it; see `ElementContainer.narrowed`.
+    # Stands for an element that is never removed, and for all elements behind it. This reduces the number of states.
     STUCK = "an element that nobody takes"
-    # Records a dequeue with an unknown outcome, which may have removed an earlier element; see `UnorderedQueue`.
+    # Marks an indeterminate dequeue in an `UnorderedQueue`. It may have removed any one element before the marker.
     TAKEN = "one of these, or none"
 
 
@@ -90,14 +90,14 @@ class ElementContainer(BuiltInModel):
         """
         takes = [op for op in operations if op.f == self.takes and op.type != FAIL]
         if any(op.type == INFO for op in takes):
-            return self  # An indeterminate take may have removed any element.
+            return self  # An indeterminate dequeue or pop may have removed any element.
         model = copy.copy(self)
         model.taken_elements = frozenset(freeze(op.result) for op in takes)
         model.init = model.truncate_unreachable(self.init)
         return model
 
     def truncate_unreachable(self, state: tuple[Hashable, ...]) -> tuple[Hashable, ...]:
-        """Replaces the first element that is never taken, and all that follow it, with one marker."""
+        """Cuts the state off at the first element that no operation ever removes, and ends it with a `STUCK` marker."""
         if self.taken_elements is not None:
             for index, element in enumerate(state):
                 if element not in self.taken_elements:
@@ -142,7 +142,7 @@ class DrainableQueue(ElementContainer):
         elif isinstance(op.result, list | tuple):
             results = list(op.result)
         else:
-            return None  # The drain stays in the history, and is then rejected as an unknown function.
+            return None  # The result is malformed. Leave the drain unexpanded, so that validation rejects it.
         if op.type == OK:
             results.append(None)
         return [msgspec.structs.replace(dequeue, result=result) for result in results]
@@ -184,7 +184,7 @@ class UnorderedQueue(DrainableQueue):
     """
 
     name = "unordered-queue"
-    # True if no dequeue of the history has an unknown outcome. Only `narrowed` sets this.
+    # True if the history has no indeterminate dequeue. The method `narrowed` computes this before a search.
     all_dequeues_completed = False
 
     def parse_initial_value(self, init: Any) -> State | None:
@@ -206,7 +206,7 @@ class UnorderedQueue(DrainableQueue):
         if element not in state:
             return None
         # If the element occurs several times, remove its last copy, which leaves the most options open.
-        # An earlier copy has more `TAKEN` markers after it, so more indeterminate dequeues could have removed it.
+        # Keeping the earlier copies is safer, because more of the indeterminate dequeues could have removed them.
         index = len(state) - 1 - state[::-1].index(element)
         return _canonical_state(state[:index] + state[index + 1 :])
 
@@ -219,7 +219,7 @@ class UnorderedQueue(DrainableQueue):
         return self.all_dequeues_completed and self.is_empty_response(op)
 
     def narrowed(self, operations: Sequence[Op]) -> Model:
-        """Returns a model that knows whether any dequeue is indeterminate."""
+        """Returns a copy of the model with `all_dequeues_completed` set for these operations."""
         model = copy.copy(self)
         model.all_dequeues_completed = not any(op.f == self.takes and op.type == INFO for op in operations)
         return model
@@ -326,9 +326,9 @@ dequeued element must have been enqueued.
 
 
 def _unmatched_enqueues(enqueues: Sequence[Op], dequeue_counts: Counter[Hashable]) -> list[Op]:
-    """Returns the acknowledged enqueues that have no dequeue.
+    """Returns the acknowledged enqueues whose element was never dequeued.
 
-    Among enqueues of equal elements, the last ones are unmatched, because they may still be in the queue.
+    If an element was enqueued more often than it was dequeued, its last enqueues are returned.
     """
     remaining = Counter(dequeue_counts)
     unmatched = []

@@ -66,7 +66,10 @@ class Register(BuiltInModel):
         return Effect((actual,), NOTHING)
 
     def assignment(self, columns: Columns) -> Assignment | None:
-        """Computes `effect` for all operations at once. States are numbered by their index in the value table."""
+        """Computes `effect` for all operations at once, as arrays.
+
+        A state is encoded as its index in `columns.values`.
+        """
         values = columns.values
         first_of_pair, second_of_pair = values.element_codes()
         is_read = columns.f == columns.function_code("read")
@@ -79,13 +82,13 @@ class Register(BuiltInModel):
         is_mismatch = is_failed & is_cas & (error_tags >= 0) & (error_tags == mismatch_code)
         expected = np.where(is_cas, first_of_pair[columns.value], columns.result)
         actual = np.where(is_mismatch, second_of_pair[columns.error], expected)
-        # A cas that failed although it saw the expected value cannot be described by a required and a produced state.
+        # A cas that failed although it saw the expected value is illegal in every state. An `Effect` cannot say that.
         is_contradictory = is_mismatch & (actual == expected)
         if is_contradictory.any() or not (is_read | is_write | is_delete | is_cas).all():
             return None
         initial = values.find_code(thaw(self.init[0]))
         if initial is None:
-            # The initial value is not in the history's value table, so it gets the next free number.
+            # No operation mentions the initial value, so give it a new state number.
             initial = len(values)
         written = np.where(is_cas, second_of_pair[columns.value], np.where(is_write, columns.value, NONE_CODE))
         return Assignment(
@@ -97,7 +100,10 @@ class Register(BuiltInModel):
         )
 
     def suits(self, history: History) -> bool:
-        """Returns false if values are transactions, or if reads return collections although writes have scalars."""
+        """Returns False if the history looks like one of transactions, or of a set or list.
+
+        A set or list is recognized by reads that return collections, although only scalars are written.
+        """
         has_read_collection = False
         for op in history:
             if op.value and _is_collection(op.value) and _is_transaction(op.value):
@@ -129,8 +135,8 @@ class Register(BuiltInModel):
     def doubtful(self, columns: Columns) -> Flags:
         """Returns a mask of the cas operations that may be malformed.
 
-        These are the ones whose value is not [expected, new] and, for a user-defined subclass, those that returned
-        false.
+        A cas is flagged if its value is not [expected, new]. In a user-defined subclass, it is also flagged if it
+        returned false.
         """
         first_of_pair, _ = columns.values.element_codes()
         is_malformed = first_of_pair[columns.value] < 0

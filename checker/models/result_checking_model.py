@@ -38,7 +38,7 @@ class ResultCheckingModel(Model):
 
     def readonly(self, op: Op) -> bool:
         if self.is_refusal(op):
-            # A refusal is not read-only if the initial value is unknown, because the refusal can reveal that value.
+            # A refused update can reveal an unknown initial value, which changes the model's state.
             return not isinstance(self.model, UnknownInitModel)
         return self.model.readonly(op)
 

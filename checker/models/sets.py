@@ -59,7 +59,7 @@ class ElementSet(_SetModel):
         return op.f == "contains" or _boolean_result(op) is False
 
     def blind(self, op: Op) -> bool:
-        """Returns True for an update without a boolean result, which sets its element's state unconditionally."""
+        """Returns True for an add or a remove without a boolean result. Such an update is legal in every state."""
         return op.f != "contains" and _boolean_result(op) is None
 
     def effect(self, op: Op) -> Effect | None:
@@ -111,7 +111,7 @@ class GrowOnlySet(_SetModel):
 
     name = "grow-only-set"
     functions = frozenset({"add", "read"})
-    # The elements that some read of the history returns. Only `narrowed` sets this.
+    # All elements that occur in the result of some read. The method `narrowed` computes this before a search.
     observed_elements: frozenset[Hashable] | None = None
 
     def step(self, state: State, op: Op) -> State | None:
@@ -130,7 +130,7 @@ class GrowOnlySet(_SetModel):
         return state | {element}
 
     def suits(self, history: History) -> bool:
-        """Tells a set from a counter by the results: without reads, the only clue is whether adds return sums."""
+        """Returns False if the history looks like a counter's: it has no reads, and its adds seem to return sums."""
         if "read" in history.functions():
             return True
         return not any(is_integer(op.result) and op.result not in (0, 1, op.value) for op in history)
@@ -177,11 +177,11 @@ class FullSet(InvariantModel, GrowOnlySet):
 
     name = "set-full"
     algorithm = "lost elements"
-    # Maelstrom's broadcast workload calls an add "broadcast".
+    # Maelstrom's broadcast workload uses the function name "broadcast" for adding an element.
     aliases: ClassVar[Mapping[str, str]] = {"broadcast": "add"}
     options = frozenset({"linearizable"})
     waits = True
-    any_start = True  # Any initial contents are accepted, because only the added elements are checked.
+    any_start = True  # The set need not start empty, because only elements that the history adds are checked.
 
     def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
         """Compares, for each element, the last read that contains it with the last read that lacks it."""
@@ -235,7 +235,7 @@ class FullSet(InvariantModel, GrowOnlySet):
 
 
 def _index_adds(operations: Sequence[Op]) -> dict[Hashable, Op]:
-    """Maps each element to its first successful add, after which the set must contain it, or else to its first add."""
+    """Maps each element to its first successful add. If no add of the element succeeded, its first add is used."""
     adds: dict[Hashable, Op] = {}
     for op in operations:
         if op.f != "add":
@@ -262,8 +262,8 @@ def _build_timelines(adds: Mapping[Hashable, Op], reads: Sequence[Op], meter: Bu
                 last_present[element] = op
                 if element not in known or end < (known[element].returned or 0):
                     known[element] = op
-    # Walk the reads backwards. An element stays pending until a read lacks it, or until all remaining reads completed
-    # before its add was invoked.
+    # Find the last read that lacks each element, by walking the reads backwards.
+    # Reads that completed before an element's add was invoked do not count for that element.
     last_absent: dict[Hashable, Op] = {}
     pending = set(adds)
     latest_completions = list(accumulate((op.returned or 0 for op in reads), max))
@@ -282,9 +282,10 @@ def _build_timelines(adds: Mapping[Hashable, Op], reads: Sequence[Op], meter: Bu
 
 
 def _pick_example_element(timelines: Sequence[_ElementTimeline]) -> tuple[Op, Op, Op]:
-    """Picks the element to show in the report: the one whose last read without it was invoked earliest.
+    """Picks one lost or stale element as the example for the report.
 
-    Returns the element's add, the operation that proved it was added, and that read.
+    Returns its add, the operation that proved it was in the set, and the last read that lacks it. The element for which
+    this read came first is chosen.
     """
     examples = []
     for add, known, _, absent in timelines:
@@ -320,7 +321,7 @@ def _report_lost_elements(lost: Sequence[_ElementTimeline]) -> KeyAnomaly:
 
 
 def _describe_losses(acknowledged: int, unacknowledged: int) -> str:
-    """Reports lost acknowledged adds separately from unacknowledged adds that were read before they vanished."""
+    """Describes how many elements were lost. Counts acknowledged and unacknowledged elements separately."""
     lost = f"{_format_element_count(acknowledged, 'acknowledged element')} lost"
     vanished = f"{_format_element_count(unacknowledged, 'unacknowledged element')} read and then vanished"
     if not unacknowledged:

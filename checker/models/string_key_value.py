@@ -59,7 +59,7 @@ reads as the empty string.
         return _NarrowedStrings(self, sorted(observed))
 
     def suits(self, history: History) -> bool:
-        """Returns whether the first values and results are strings."""
+        """Returns whether the values and results are strings, judging by a sample from the start of the history."""
         with_values = (op for op in history if op.value is not None or op.result is not None)
         return not any(self.refuses(op) for op in islice(with_values, _SAMPLE_SIZE))
 
@@ -78,10 +78,10 @@ reads as the empty string.
 
 
 class ObservedPrefixModel(BuiltInModel):
-    """Mixin that reduces the number of states of a model whose values grow by appends.
+    """Mixin that speeds up the search for models whose values grow by appends.
 
-    A value is unobservable if no get or cas of the history can match it, even after more appends. All such values
-    behave alike, so they share the state `unobservable`.
+    A value is "unobservable" if it is not a prefix of any value that a get returned or a cas expected. All such values
+    behave alike, so they are merged into the one state `unobservable`.
     """
 
     unobservable: State = ("a value", "that nobody sees")
@@ -98,7 +98,7 @@ class ObservedPrefixModel(BuiltInModel):
         return self.narrow_state(after)
 
     def narrow_state(self, state: State) -> State:
-        """Returns `unobservable` for an unobservable value, and otherwise the state itself."""
+        """Returns the shared state `unobservable` if no get or cas can ever match this value, or else `state`."""
         raise NotImplementedError
 
 

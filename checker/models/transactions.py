@@ -47,9 +47,12 @@ class DependencyGraphModel(BuiltInModel):
         self.linearizable_keys = linearizable_keys
 
     def suits(self, history: History) -> bool:
-        """Returns whether the first transactions have only reads and `updates`, and write no value to a key twice."""
+        """Returns whether a sample of the transactions fits this model.
+
+        They may contain only reads and the functions in `self.updates`, and must not write a value to a key twice.
+        """
         if type(self).judge is not DependencyGraphModel.judge:
-            return True  # The subclass converts other operations to transactions first.
+            return True  # A subclass that overrides `judge` converts its own kinds of operation to transactions.
         versions = set()
         for op in islice(history, _SAMPLE_SIZE):
             if not isinstance(op.value, list | tuple):
@@ -134,7 +137,7 @@ class Transactions(Model):
         return Transactions(match_names_to_history_keys(self._initial_values, parents), self.name, group_by_key)
 
     def remarks(self, history: History) -> list[str]:
-        """Warns about initial values of keys that no transaction uses."""
+        """Warns if the user gave an initial value for a key that no transaction uses."""
         unused = [key for key in self._initial_values if freeze(key) not in (self._group_by_key or {})]
         return [
             f"the initial value of key {format_frozen_value(freeze(key))} is not used: no transaction names this key"
@@ -142,7 +145,10 @@ class Transactions(Model):
         ]
 
     def partition(self, op: Op) -> Hashable:
-        """Returns the number of the transaction's group of keys, or None for an empty transaction."""
+        """Returns the ID of the group of keys that the transaction touches, or None if it is empty.
+
+        Keys are in the same group if transactions connect them. Each group is checked separately.
+        """
         if self._group_by_key is None or not op.value:
             return None
         return self._group_by_key[freeze(op.value[0][1])]
@@ -167,7 +173,7 @@ class Transactions(Model):
                 if value != values[key]:
                     return None
             elif self._is_init_unknown:
-                values[key] = value  # The first read reveals the initial value.
+                values[key] = value  # The key's initial value is unknown, so its first read defines it.
             elif value not in _UNWRITTEN_VALUES:
                 return None
         return tuple(sorted(values.items(), key=repr))

@@ -115,7 +115,7 @@ class UnknownInitModel(Model):
         return self.model.unfolded(op, operations)
 
     def is_known(self, state: State) -> bool:
-        """Returns whether a response or an overwrite has revealed the value."""
+        """Returns whether the object's value is known in this state, because it has been read or overwritten."""
         return not isinstance(state, _UnrevealedState)
 
     def step(self, state: State, op: Op) -> State | None:
@@ -148,13 +148,14 @@ class UnknownInitModel(Model):
         return self.model.step(before, op)
 
     def readonly(self, op: Op) -> bool:
-        """Returns True only for a read with an unknown outcome. A completed read can change the state from unknown to
-        known.
+        """Returns True only for an indeterminate read.
+
+        A completed read is not read-only here: it can reveal the unknown value, which changes the model's state.
         """
         return op.type == INFO and self.model.readonly(op)
 
     def effect(self, op: Op) -> Effect | None:
-        """Returns the wrapped model's effect only for an operation that is legal in every state."""
+        """Returns the effect of an unconditional update, such as a write, and None for all other operations."""
         if self._infer_state is not None:
             return None
         effect = self.model.effect(op)

@@ -21,7 +21,7 @@ _PROBED_OPERATIONS = 256
 def find_unused_results(history: History, model: Model, meter: BudgetMeter) -> list[Ignored]:
     """Returns the results and failures that a user-defined model does not check, for the verdict to list as ignored."""
     if type(model).step is Model.step:
-        return []  # The model checks whole histories with its own algorithm.
+        return []  # The model has no `step` method, so there is no way to test which results it uses.
     ignored = []
     for f in sorted(_functions_that_ignore_results(history, model, meter)):
         ignored += make_ignored_results_record(f, (op for op in history if op.f == f and _has_result(op)))
@@ -39,7 +39,7 @@ def _has_result(op: Op) -> bool:
 
 
 def _functions_that_ignore_results(history: History, model: Model, meter: BudgetMeter) -> set[str]:
-    """Replays the first operations, and returns the functions whose results make no difference to `step`."""
+    """Returns the functions whose results `step` ignores. This is tested by replaying the start of the history."""
     operations = [strip_undeclared_fields(model, op) for op in islice(history, _PROBED_OPERATIONS)]
     undecided = {op.f for op in operations if _has_result(op)}
     ignoring: set[str] = set()
@@ -68,7 +68,7 @@ def _functions_that_ignore_results(history: History, model: Model, meter: Budget
 
 
 def _depends_on_result(model: Model, state: State, op: Op, after: State | None) -> bool:
-    # Substitute other results. These cover a `step` that tests truthiness, compares with null or with the state.
+    # Call `step` with fake results and see whether it notices. The fakes include null, false, true and a string.
     other_results: Sequence[object] = (None, False, True, "\0 a result that no store returns")
     try:
         return any(model.step(state, msgspec.structs.replace(op, result=other)) != after for other in other_results)

@@ -47,7 +47,7 @@ _HTTP = update_result_meanings.HttpStatus()
 ECHOED_AMOUNTS = "add that repeat the amount"
 _FLAG_NAMES = frozenset({"ok", "success", "succeeded", "applied", "[applied]", "swapped", "acquired"})
 
-# These are the candidate meanings for the results of each kind of update.
+# Each tuple below lists what the result of one kind of update could mean, such as a success flag or the old value.
 _PLAIN = (
     update_result_meanings.EvidentSuccess(),
     update_result_meanings.EchoedArgument(),
@@ -145,7 +145,7 @@ def list_possible_result_meanings(model: Model) -> Mapping[str, tuple[Meaning, .
 
 
 def list_result_meaning_names(model: Model) -> dict[str, list[str]]:
-    """Returns the values that `--meaning` accepts for each function."""
+    """Maps each update function to the names that the option `--meaning` accepts for it, such as "old" for add."""
     return {f: list(_index_by_name(options)) for f, options in list_possible_result_meanings(model).items()}
 
 
@@ -158,7 +158,7 @@ def _index_by_name(options: Sequence[Meaning]) -> dict[str, Meaning]:
 
 
 def _is_conditional_update(options: Sequence[Meaning]) -> bool:
-    """Returns whether these candidate result meanings belong to an update that can be refused, such as a cas."""
+    """Returns whether a function is a conditional update, such as a cas, judging by its possible result meanings."""
     return any(meaning.name == _STRICT.name for meaning in options)
 
 
@@ -177,15 +177,16 @@ def has_result_needing_interpretation(model: Model, op: Op) -> bool:
 
 
 def _is_fencing_token_result(model: Model, op: Op) -> bool:
-    """Returns whether this is a successful acquire of a fencing lock, whose result the model checks itself."""
+    """Returns whether the operation acquired a fencing lock and returned a token."""
     if not isinstance(model, FencingLock) or op.f != "acquire" or parse_success_flag(op.result) is False:
         return False
-    return op.result != 0 or bool(op.workload)  # Outside Splitbrain's own runs, 0 may be a refusal.
+    return op.result != 0 or bool(op.workload)  # In a history from another tool, 0 may mean that the lock was refused.
 
 
 def _functions_with_results(recorded: History, model: Model) -> set[str]:
-    """Returns the model's names for the update functions that ever returned something other than null or their
-    argument.
+    """Returns the update functions that return a real result at least once: not null, and not just the argument.
+
+    Aliases are resolved to the model's function names.
     """
     options = list_possible_result_meanings(model)
     names = {f: model.aliases.get(f, f) for f in recorded.functions()}
@@ -214,16 +215,16 @@ def _is_part_of_request(model: Model, op: Op) -> bool:
     return op.f in {"acquire", "release"} and freeze(op.result) == op.process
 
 
-def list_result_interpretations(recorded: History, history: History, model: Model) -> list[Interpretation]:
+def list_result_interpretations(raw_history: History, history: History, model: Model) -> list[Interpretation]:
     """Lists the ways to interpret what the history's updates returned. The more lenient ways come last.
 
-    `recorded` is the history as it was read, and `history` is the same with the model's function names. Raises
+    `raw_history` is the history as it was read, and `history` is the same with the model's function names. Raises
     `ModelError` if the results do not fit a meaning that the user chose with `--meaning`.
     """
     if not list_possible_result_meanings(model):
         return [Interpretation(history, model)]
     chosen = {f for f, name in model.meanings.items() if name != _IGNORED.name}
-    functions = sorted(_functions_with_results(recorded, model) | chosen)
+    functions = sorted(_functions_with_results(raw_history, model) | chosen)
     ignored = _list_ignored_counter_results(history, model, functions)
     if not functions:
         return [Interpretation(history, model, ignored=ignored)]
@@ -258,7 +259,11 @@ def list_result_interpretations(recorded: History, history: History, model: Mode
 def _select_meanings_per_function(
     history: History, model: Model, functions: Sequence[str]
 ) -> tuple[dict[str, ResultSample], dict[str, list[Meaning]]]:
-    """For each function, returns its successful calls and, if its results are informative, what they could mean."""
+    """Works out what the results of each function could mean.
+
+    Returns two dicts, keyed by function: its successful calls, and the meanings that fit their results. The second dict
+    omits functions whose results carry no information.
+    """
     operations = list(history)
     samples = {}
     fitting = {}
@@ -272,12 +277,12 @@ def _select_meanings_per_function(
 
 
 def _find_evident_refusals(sample: ResultSample) -> list[Op]:
-    """Returns the calls that were clearly refused, whatever the other results of their function mean."""
+    """Returns the calls whose result clearly reports a refusal, such as false or "busy"."""
     refusals = [op for op in sample.calls if _is_refusal(op)]
     if refusals or sample.calls[0].f != "acquire":
         return refusals
-    # An acquire that returns null instead of a token was refused, unless the releases show that it got the lock.
-    # They show that if they outnumber the other acquires, or if a client released the lock after getting null.
+    # An acquire that returns null normally means that the lock was refused.
+    # Null means success instead if a client then released the lock, or if releases outnumber the other acquires.
     nulls = [op for op in sample.calls if op.result is None]
     possible_acquires = sum(op.f == "acquire" and op.type != FAIL for op in sample.operations) - len(nulls)
     releases = sum(op.f == "release" and op.type == OK and not _is_refusal(op) for op in sample.operations)
@@ -287,7 +292,7 @@ def _find_evident_refusals(sample: ResultSample) -> list[Op]:
 
 
 def _has_release_after_null(operations: Sequence[Op]) -> bool:
-    """Returns whether a client went on to release a lock successfully after its acquire had returned null."""
+    """Returns whether some client's acquire returned null, and that client then released the lock successfully."""
     got_null: dict[Hashable, bool] = {}
     for op in operations:
         holder = op.process, op.key
@@ -310,7 +315,7 @@ def _is_refusal(op: Op) -> bool:
 
 
 def _is_fallback_meaning(meaning: Meaning, options: Sequence[Meaning]) -> bool:
-    """Returns whether this way to interpret results is a lenient last resort, because a stricter way fits too."""
+    """Returns whether `meaning` is a lenient interpretation of the results, and `options` also has a strict one."""
     return meaning.is_fallback and not all(option.is_fallback for option in options)
 
 
@@ -320,8 +325,10 @@ def _is_guessed_meaning(options: Sequence[Meaning]) -> bool:
 
 
 def _list_ignored_counter_results(history: History, model: Model, interpreted: Sequence[str]) -> list[Ignored]:
-    """Lists counter results that equal the argument as ignored. Two increments by 1 that both return 1 may be a lost
-    update.
+    """Reports counter adds that returned their own argument as unchecked.
+
+    Such a result is assumed to be an echo. If it is really the new sum, it could hide a lost update: two adds of 1 must
+    not both return 1.
     """
     if not isinstance(_unwrap_model(model), Counter) or "add" in interpreted or history.workloads():
         return []
@@ -330,7 +337,7 @@ def _list_ignored_counter_results(history: History, model: Model, interpreted: S
 
 
 def _select_meanings_for_function(f: str, sample: ResultSample) -> list[Meaning]:
-    """Returns what the results of one function could mean, or nothing if they add nothing to the check."""
+    """Returns the possible meanings of the results of function `f`. The list is empty if they carry no information."""
     options = list_possible_result_meanings(sample.model)[f]
     informative = [
         op for op in sample.calls if op.result is not None and not _is_fencing_token_result(sample.model, op)
@@ -357,15 +364,16 @@ def _build_interpretation(
     samples: Mapping[str, ResultSample],
     relaxations: dict[Hashable, Interpretation],
 ) -> Interpretation:
-    """Builds the history and the model to check, given one assumed meaning for the results of each function.
+    """Builds the history and the model to check, assuming that each function's results have the `chosen` meaning.
 
-    `relaxations` caches the variants that ignore the results, which several interpretations can share.
+    An interpretation also has a weaker variant that ignores the results. `relaxations` caches these variants, because
+    several interpretations can share one.
     """
     choices = [MeaningChoice(f, meaning.name, meaning.clause.format(f=f)) for f, meaning in chosen.items()]
     ignored = []
-    # Both dicts map the position of a call's invocation to the type (`fail` or `info`) that its result implies.
-    # `outcomes` has every call that did not plainly succeed, and is used for the variant that ignores results.
-    # `excused` has only the calls whose results are not checked against the state.
+    # The next two dicts map `Op.invoked` to the outcome that the call's result implies: `fail` or `info`.
+    # `outcomes` has all calls whose result is not a clear success. It is used when results are ignored.
+    # `excused` has only the calls whose results will not be checked against the model's state.
     excused: dict[int, str] = {}
     outcomes: dict[int, str] = {}
     checked_meanings: dict[str, Meaning] = {}
@@ -393,7 +401,10 @@ def _build_interpretation(
 
 
 def _replace_operation_outcomes(history: History, outcomes: Mapping[int, str]) -> History:
-    """Returns the history with the given outcome, and no result, for the operations invoked at these positions."""
+    """Returns the history with some operations changed to `fail` or `info`, and their results removed.
+
+    `outcomes` maps `Op.invoked` to the new type.
+    """
     if not outcomes:
         return history
     operations = []

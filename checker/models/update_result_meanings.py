@@ -92,7 +92,7 @@ class Meaning:
         return False
 
     def can_interpret_results(self, sample: ResultSample) -> bool:
-        """Returns whether the results can be interpreted in this way at all, even if `fits` finds that unlikely."""
+        """Returns whether this meaning is possible for the recorded results. `fits` also requires it to be likely."""
         return True
 
     def needs_check(self, op: Op) -> bool:
@@ -104,7 +104,7 @@ class Meaning:
         return OK
 
     def find_uninformative_refusals(self, sample: ResultSample) -> list[Op]:
-        """Returns the refusals that count as plain failures, which say nothing about the state."""
+        """Returns the refused calls that count as ordinary failures, and are not checked against the model's state."""
         if self.checks_state:
             return []
         return [op for op in sample.calls if self.outcome(op) == FAIL]
@@ -127,14 +127,14 @@ class OpaqueStatus(Meaning):
         if not all(map(is_integer, results)):
             return False
         if sample.has_null_result and sample.calls[0].f != "append":
-            return False  # Numbers and nulls from a write, a delete or a cas are previous values.
+            return False  # A mix of numbers and nulls suggests previous values, not status codes.
         calls = [op for op in sample.calls if op.result is not None]
         are_bytes_written = all(isinstance(op.value, str) and op.result == len(op.value.encode()) for op in calls)
         return _is_one_status_code(results) or are_bytes_written or _are_revisions(calls)
 
 
 class ConstantStatus(OpaqueStatus):
-    """Treats the results of a counter's adds as a fixed status code. Results that grow are taken to be sums instead."""
+    """Assumes that a counter's add always returns the same status code, such as 200, and not the sum."""
 
     clause = "the results of {f} are only acknowledgements"
 
@@ -149,7 +149,7 @@ def _is_one_status_code(results: Sequence[Any]) -> bool:
 
 
 def _are_revisions(calls: Sequence[Op]) -> bool:
-    """Returns whether the results of each key are distinct and grow in real time."""
+    """Returns whether the results look like revisions: for each key, they are unique and increase over time."""
     by_key: dict[Hashable, list[Op]] = {}
     for op in calls:
         by_key.setdefault(op.key, []).append(op)
@@ -193,7 +193,7 @@ class HttpStatus(Meaning):
         if not USUAL_STATUSES.issuperset(codes) or all(outcome_of_status(code) == OK for code in codes):
             return False
         if sample.calls[0].f in {"cas", "acquire", "release"} and StrictCondition().fits(sample):
-            return False  # `StrictCondition` fits too and is preferred, because it also checks the refusals.
+            return False  # Prefer the `StrictCondition` meaning, which also checks that each refusal was justified.
         return self.can_interpret_results(sample)
 
     def can_interpret_results(self, sample: ResultSample) -> bool:
@@ -212,7 +212,7 @@ def result_repeats_argument(op: Op) -> bool:
 
 
 class EchoedArgument(Meaning):
-    """Treats a result that looks like a refusal as a copy of the argument, as when a write of false returns false."""
+    """Assumes that an update returns its argument. A write of false that returns false was then not refused."""
 
     name = "echo"
     clause = "{f} returns its argument or an acknowledgement"
@@ -229,14 +229,17 @@ class EchoedArgument(Meaning):
 
 
 class EvidentSuccess(Success):
-    """Treats the results as success flags, in a history where they cannot be copies of the arguments."""
+    """Assumes that results are success flags. Applies only if they cannot be mere copies of the arguments."""
 
     def fits(self, sample: ResultSample) -> bool:
         return super().fits(sample) and not EchoedArgument().fits(sample)
 
 
 class SuccessOrEcho(Success):
-    """Treats the results as success flags, although each apparent refusal could also be a copy of the argument."""
+    """Assumes that results are success flags, in the doubtful case where they could be copies of the arguments.
+
+    For example, a write of false that returns false may have been refused, or may just echo its argument.
+    """
 
     is_fallback = True
 
@@ -245,7 +248,7 @@ class SuccessOrEcho(Success):
 
 
 class AppliedOrUnknown(Success):
-    """Treats the result false as ambiguous: either the element was already present, or it was not added."""
+    """Treats an add that returns false as indeterminate: it may have failed, or found the element already present."""
 
     def outcome(self, op: Op) -> str:
         if _parse_flag_or_status_code(op.result) is False:
@@ -271,7 +274,10 @@ class DeleteSuccess(Success):
         return any(map(self._refuses_existing_key, by_key.values()))
 
     def _refuses_existing_key(self, updates: Sequence[Op]) -> bool:
-        """Returns whether a delete returned false after a write that no other delete can have undone."""
+        """Returns whether a delete returned false although its key certainly existed.
+
+        The key certainly existed if an earlier write completed, and no successful delete can have come in between.
+        """
         deletes = [op for op in updates if op.f == "delete" and self.outcome(op) == OK]
         delete_starts = [op.invoked for op in deletes]
         latest_delete_ends = [-1, *accumulate((_end_position(op) for op in deletes), max)]
@@ -287,10 +293,9 @@ class DeleteSuccess(Success):
 
 
 class AddSuccess(Success):
-    """Treats the result of an add to a set as a success flag.
+    """Assumes that false from an add to a set means "the add failed", and not the usual "already present".
 
-    False usually means that the element was already present. So for boolean results, this interpretation is considered
-    only if some add returned false for an element that no other call added.
+    For boolean results, this is considered only if some add returned false for an element that no other call added.
     """
 
     is_fallback = True
@@ -321,7 +326,7 @@ class StrictCondition(Success):
         if all(map(is_integer, results)) and sample.has_null_result:
             return False  # Numbers and nulls are stored values, not success flags.
         if all(map(_is_zero, results)) and not _is_cas_with_only_zeros(sample):
-            return False  # If every result is zero, that is more likely the usual return code for success.
+            return False  # If every call returned 0, then 0 probably means success, as with an exit code.
         return all(_parse_flag_or_status_code(result) is not None for result in results)
 
     def needs_check(self, op: Op) -> bool:
@@ -340,10 +345,9 @@ def _is_zero(result: Any) -> bool:
 
 
 def _is_cas_with_only_zeros(sample: ResultSample) -> bool:
-    """Returns whether all calls are cas operations that returned 0.
+    """Returns whether every call is a cas that returned 0.
 
-    Such a 0 may be a refusal, a stored value or a success code. Only checking it against the register's values can
-    tell.
+    This case is ambiguous: 0 may mean a refusal, a success, or the stored value. Only the register's values can tell.
     """
     return bool(sample.calls) and all(op.f == "cas" and _is_zero(op.result) for op in sample.calls)
 
@@ -393,8 +397,7 @@ def find_refusals_concurrent_with_updates(refusals: Sequence[Op], updates: Seque
         positions.sort()
     contended = []
     for op in refusals:
-        # The overlapping updates are those that started before this one ended, minus those that ended before it
-        # started.
+        # Overlapping updates = (updates that start before this one ends) - (updates that end before this one starts).
         overlap_count = bisect_left(starts[op.key], op.returned or 0) - bisect_left(ends[op.key], op.invoked)
         if overlap_count > 1:  # The count includes the refused update itself.
             contended.append(op)
@@ -402,14 +405,14 @@ def find_refusals_concurrent_with_updates(refusals: Sequence[Op], updates: Seque
 
 
 class NoPermitLeft(StrictCondition):
-    """Assumes that a semaphore refuses an acquire only while a permit is held, whatever the number of permits."""
+    """Assumes that a semaphore may refuse an acquire whenever at least one permit is held."""
 
     def step(self, model: Model, state: State, op: Op) -> State | None:
         return state or None
 
 
 class ContendedNoPermitLeft(ContendedCondition, NoPermitLeft):
-    """Like `NoPermitLeft`, but an acquire may also lose against a concurrent update."""
+    """Assumes that a semaphore may refuse an acquire if a permit is held, or if another update runs concurrently."""
 
 
 class NullIsRefusal(StrictCondition):
@@ -442,17 +445,20 @@ class TokenOrFalse(StrictCondition):
         return OK
 
     def step(self, model: Model, state: State, op: Op) -> State | None:
-        # Remove the result before the lock model sees the call.
-        # A fencing lock would otherwise take false for a token that is too small, and so wrongly accept the refusal.
+        # Remove the result false before the lock model checks whether the acquire could have succeeded.
+        # A fencing lock would treat false as an invalid token, and so every refusal would look justified.
         return super().step(model, state, msgspec.structs.replace(op, type=INFO, result=None))
 
 
 class ContendedTokenOrFalse(ContendedCondition, TokenOrFalse):
-    """Like `TokenOrFalse`, but an acquire may also lose against a concurrent update."""
+    """Assumes that an acquire returns a fencing token, or false if the lock is held or another update overlaps it."""
 
 
 class ZeroIsSuccess(Meaning):
-    """Treats 0 from an acquire as the first token or a success code. `uses_results` is set if tokens are checked."""
+    """Assumes that an acquire that returns 0 got the lock: 0 is the first fencing token or a success code.
+
+    Set `uses_results` if the model checks the tokens.
+    """
 
     name = "zero-granted"
     clause = "0 from {f} is a success"
@@ -484,16 +490,16 @@ class ZeroIsRefusal(TokenOrFalse):
 
 
 class ContendedZeroIsRefusal(ContendedCondition, ZeroIsRefusal):
-    """Like `ZeroIsRefusal`, but an acquire may also lose against a concurrent update."""
+    """Assumes that an acquire returns 0 if the lock is held, or if another update runs concurrently."""
 
     name = "zero-contended"
     clause = "{f} returns 0 when the lock is held or another update runs at the same time"
 
 
 def _has_ambiguous_zero(sample: ResultSample) -> bool:
-    """Returns whether an acquire returned 0, and no other result shows how the lock reports a refusal."""
+    """Returns whether some acquire returned 0, and it is unclear whether 0 means success or refusal."""
     results = sample.results
-    # Splitbrain's runs record refusals as failures, so a zero in their histories is not ambiguous.
+    # Skip Splitbrain's own runs. They record a refused acquire as `fail`, so 0 never means a refusal there.
     if not any(_is_zero(op.result) and not op.workload for op in sample.calls):
         return False
     if not all(map(is_integer, results)) or (sample.has_null_result and any(results)):
@@ -512,7 +518,7 @@ def _apply_result_as_read(model: Model, state: State | None, op: Op) -> State | 
 
 
 class _ObservedValue(Meaning):
-    """Treats the result as the whole value of the object, before or after the update."""
+    """Base class for meanings in which an update returns the object's value, from before or after the update."""
 
     uses_results = True
     checks_state = True
@@ -526,7 +532,7 @@ class _ObservedValue(Meaning):
             return False
         if str not in self._types:
             return True
-        # A string may be a status as well as a value, so at least one result has to end with an appended string.
+        # To rule out statuses such as "OK", require some result to end with a string that was appended.
         suffixes = tuple({op.value for op in sample.calls if op.value})
         return any(result.endswith(suffixes) for result in results)
 
@@ -554,9 +560,7 @@ class ReplacedValue(OldValue):
     """Assumes that a put or a delete returns the previous value, or null if there was none."""
 
     def fits(self, sample: ResultSample) -> bool:
-        """Returns whether every result is a value that the key may have held. Stores return many other things from a
-        write.
-        """
+        """Returns whether every result is a value that the key may have held, and not a status code or the like."""
         if not sample.has_null_result and _is_one_status_code(sample.results) and not _is_cas_with_only_zeros(sample):
             return False
         finds_initial_value = any(
@@ -575,7 +579,7 @@ class ReplacedValue(OldValue):
             if _apply_result_as_read(sample.model, sample.model.init, op) is None:
                 return False
             unwritten.setdefault(op.key, set()).add(freeze(op.result))
-        # With an unknown initial value, each key can have had one value that nobody wrote.
+        # A value that nobody wrote can only be the unknown initial value, and each key has just one of those.
         return all(len(values) == 1 for values in unwritten.values())
 
     def needs_check(self, op: Op) -> bool:
@@ -621,7 +625,7 @@ class ValueAfterCas(ReplacedValue):
             return _apply_result_as_read(model, state, op)
         after = model.step(state, op)
         if after is None:
-            after = state  # The comparison failed.
+            after = state  # The cas failed, so the register keeps its value.
         return _apply_result_as_read(model, after, op)
 
 
@@ -668,7 +672,7 @@ class Index(NewLength):
 
 
 def _possible_lengths(model: Model, state: State) -> set[int]:
-    """Returns the length of a list, or the lengths of a string in characters and in bytes."""
+    """Returns the lengths that a store might report for this value. A string may be measured in characters or bytes."""
     if isinstance(state, str):
         return {len(state), len(state.encode())}
     elements = state

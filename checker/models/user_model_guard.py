@@ -125,7 +125,10 @@ def _select_declared_fields(model: Model, fields: Mapping[str, Any] | None) -> d
 
 
 def strip_undeclared_fields(model: Model, op: Op) -> Op:
-    """Hides the fields that a model does not declare: the verdict lists them as ignored, so they must not affect it."""
+    """Removes the extra fields that a user-defined model does not declare.
+
+    The verdict reports these fields as ignored, so the model must not be able to use them.
+    """
     if (op.fields is None and op.result_fields is None) or is_builtin_model(model):
         return op
     return msgspec.structs.replace(
@@ -165,7 +168,7 @@ def smoke_test_user_model(model: Model, operations: Sequence[Op], meter: BudgetM
 
 
 def make_smoke_test_budget_meter(meter: BudgetMeter) -> BudgetMeter:
-    """Returns a meter for the share of the remaining time that a trial run of a user-defined model may use."""
+    """Returns a meter that limits the smoke test of a user-defined model to a fraction of the remaining time."""
     seconds = meter.seconds_left()
     if seconds is not None:
         seconds /= _PROBE_TIME_DIVISOR
@@ -201,8 +204,8 @@ class _StepGuard:
                 f"step of {self._name} changed the state that it was given, at {_describe_op(op)}: "
                 "return a new state instead"
             )
-        # `step` must return a state. A boolean is probably a mistake for "legal" or "illegal", unless the data has
-        # booleans.
+        # A common mistake is a `step` that returns True or False for "legal" or "illegal" instead of the next state.
+        # A boolean state is accepted only if the history or the model's state contains booleans.
         if isinstance(after, bool) and not _has_boolean((model.init, state, op.value, op.result)):
             raise ModelError(
                 f"step of {self._name} returned {after} for {_describe_op(op)}, which is not a state: "

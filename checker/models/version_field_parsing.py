@@ -67,10 +67,10 @@ FIELDS = frozenset({"value", *(spelling for spelling, name in _CANONICAL_NAMES.i
 class CallOutcome(enum.StrEnum):
     """The outcome that a response reports. The model stores it in `Op.error` when it changes an operation to `fail`."""
 
-    APPLIED = "applied"  # For a read, this means that the store returned the key's state.
+    APPLIED = "applied"  # The write took effect, or the read succeeded.
     REFUSED = "the condition did not hold"
     MISSING = "the key did not exist"
-    # `DECLINED` is the outcome of a delete that returned false, which can have either cause.
+    # A delete that returns false does not say whether the key was missing or its version condition failed.
     DECLINED = "the key did not exist, or the condition did not hold"
     FAILED = "failed"  # The call failed for a reason that says nothing about the key.
     UNKNOWN = "unknown"
@@ -81,7 +81,7 @@ class ConditionKind(enum.Enum):
 
     EQUALS = "has"
     DIFFERS = "does not have"
-    # The client proposes the new version, and the current version must be the one before it.
+    # The request carries the new version, n. It succeeds only if the key's current version is n - 1.
     PRECEDES = "is just before"
     EXISTS = "exists"
     ABSENT = "does not exist"
@@ -108,7 +108,7 @@ _OUTCOME_PATTERNS = (
     (CallOutcome.FAILED, re.compile(r"conditionalrequestconflict|transactionconflict|unsupported")),
     (CallOutcome.MISSING, re.compile(r"nosuch(key|object)|(key|object)(notfound|doesnotexist)|#404")),
     (CallOutcome.REFUSED, re.compile(r"condition(al)?(check)?failed|#(304|409|412)")),
-    # Errors such as "leader not found" or "stale leader" contain the words below, but say nothing about the key.
+    # Match cluster errors first, so that "leader not found" is not mistaken for "key not found".
     (CallOutcome.UNKNOWN, re.compile(r"leader|quorum|host|region|shard|replica|route|session|available|connection")),
     (CallOutcome.UNKNOWN, re.compile(r"protocol|checksum|certificate|credential|#(40[138]|429|5\d\d)")),
     (CallOutcome.MISSING, re.compile(r"no(such)?(key|node|object)|notfound|notexist|missing")),
@@ -134,7 +134,7 @@ def _outcome_of_text(text: str) -> CallOutcome | None:
 
 
 def is_error_field_set(content: Any) -> bool:
-    """Returns whether the content of a field named `error` reports one."""
+    """Returns whether an `error` field holds a real error, and not an empty value or a word that means "no error"."""
     return bool(content) and str(content).strip().lower() not in _NO_ERROR
 
 
@@ -200,7 +200,7 @@ class VersionLayout:
             for op in operations
             for name in (*_extract_protocol_fields(op.fields), *_extract_protocol_fields(op.result_fields))
         }
-        # If versions are in extra fields, then values are the user's data, even if they have an entry "version".
+        # If versions have their own fields, a "version" entry inside a stored value is just user data.
         self.has_inline_versions = outer_names.isdisjoint(VERSION_NAMES)
         self._has_inline_conditions = self.has_inline_versions or not any(
             _extract_protocol_fields(op.fields) for op in operations if op.f not in READS
@@ -290,7 +290,10 @@ class VersionLayout:
         return payload._replace(parts=outer | payload.parts)
 
     def written_version(self, op: Op) -> Hashable:
-        """Returns the version in an update's request, if it could be either the expected or the new version."""
+        """Returns the version that an update's request carries, if its meaning is ambiguous. Otherwise returns None.
+
+        Such a version could be the one that the client expects to find, or the one that it writes.
+        """
         if op.f in READS or self.has_match_conditions:
             return None
         return _normalize_version(self.parse_request(op).parts.get(self.version_name))
@@ -327,11 +330,11 @@ class VersionLayout:
         return VersionedCall(tuple(conditions), outcome, freeze(request.value), version)
 
     def ignores_response_version(self, op: Op) -> bool:
-        """Returns whether the version in this response is ignored, because it is the whole store's revision."""
+        """Returns whether this read reports the revision of the whole store, which says nothing about the key."""
         return self.reads_have_store_revision and op.f in READS and op.f != "head"
 
     def _reports_existence(self, op: Op, request: ParsedPayload, response: ParsedPayload) -> bool:
-        """Returns whether a successful HEAD request returned true or a status, and no value."""
+        """Returns whether a HEAD response only confirms that the key exists: it is true, or just a status."""
         return response.value is True or (
             response.value is None and bool(self._collect_statuses(op, request, response))
         )
@@ -353,7 +356,10 @@ class VersionLayout:
         return [status for status in statuses if status is not None]
 
     def _reports_existing_key(self, op: Op) -> bool:
-        """Recognizes null from Redis' SET NX, and the present value from a put-if-absent."""
+        """Returns whether a create-if-absent was refused because the key already existed.
+
+        Redis' SET NX reports that by returning null. A put-if-absent returns the existing value.
+        """
         if op.result is None:
             return op.f == "setnx" and self._setnx_acknowledges and not op.result_fields
         return self._results_are_values and self.get_informative_result(op) is not None
@@ -366,7 +372,7 @@ class VersionLayout:
         texts = [str(status) for status in self._collect_statuses(op, request, response)]
         reported = next(filter(None, map(_outcome_of_text, texts)), None)
         if op.type == FAIL:
-            # The recorder marked the operation as failed. Only an error that explicitly says "maybe" overrides that.
+            # Trust a recorded `fail`, unless its error text explicitly says that the outcome is unknown.
             if any(_INDETERMINATE_PATTERN.search(text.lower()) for text in texts):
                 return CallOutcome.UNKNOWN
             if reported in {CallOutcome.REFUSED, CallOutcome.MISSING}:
@@ -411,11 +417,11 @@ def _split_payload(content: Any) -> ParsedPayload:
         unused = [name for name in rest if name != value_name and _CANONICAL_NAMES.get(name) != "key"]
         return ParsedPayload(rest[value_name], parts, unused)
     if parts.keys() <= set(_STATUS_NAMES) and rest:
-        # The map is a stored document that happens to have an entry such as "status".
+        # This map is the user's stored value. Its "status" or similar entry is data, not a response status.
         return ParsedPayload(content, {})
     for name, part in content.items():
         if _CANONICAL_NAMES.get(name) in {"status", "code"} and part is not None and not _is_status(part):
-            rest[name] = part  # This status belongs to the stored document, such as "paid", and not to the protocol.
+            rest[name] = part  # A status such as "paid" is user data, not a response status.
             parts.pop(_CANONICAL_NAMES[name], None)
     return ParsedPayload(rest or None, parts)
 

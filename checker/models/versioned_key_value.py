@@ -101,7 +101,7 @@ class HiddenVersion(msgspec.Struct, frozen=True):
 
 
 class VersionedEntry(NamedTuple):
-    """The state of a key."""
+    """The value and the version of one key."""
 
     value: Hashable
     version: Hashable = None
@@ -128,13 +128,13 @@ number.
         self.layout = VersionLayout()
         self.numbering = Numbering.OPAQUE
         self.first_version = 1
-        self.versions_are_known = False  # True if every version can be computed by counting the writes.
-        # In the next dict and the three sets, each version or value is stored together with its key, as a pair.
+        self.versions_are_known = False  # True if each key's version follows from the number of writes to it.
+        # The next four collections hold (key, version) or (key, value) pairs.
         self.values_by_version: Mapping[Hashable, set[Hashable]] = {}
         self.tombstones: set[Hashable] = set()  # the versions of deletes
-        self.unseen_values: set[Hashable] = set()  # the values that only occur in one indeterminate write
-        self.unversioned_values: set[Hashable] = set()  # the values of writes whose version was not recorded
-        self.calls: dict[int, tuple[Op, VersionedCall]] = {}  # the parsed operations, by `id(op)`
+        self.unseen_values: set[Hashable] = set()  # Values of indeterminate writes that no other operation mentions.
+        self.unversioned_values: set[Hashable] = set()  # Values that were written without a recorded version.
+        self.calls: dict[int, tuple[Op, VersionedCall]] = {}  # Caches the parsed form of each operation, by `id(op)`.
 
     def suits(self, history: History) -> bool:
         """Returns whether the history clearly has versions or conditions, which a plain register would ignore."""
@@ -153,7 +153,7 @@ number.
         if any(call.outcome is CallOutcome.REFUSED and call.conditions for call in calls):
             return True
         versions = _collect_versions(calls)
-        # Versions under other names are metadata: the version of a schema or of the server, or the store's revision.
+        # Only "etag" and "version" suggest per-key versions. Other names may mean a schema, server or store version.
         if layout.version_name not in {"etag", "version"} or not versions:
             return False
         is_constant = len(versions) == 1 and versions != {0}
@@ -164,7 +164,7 @@ number.
     def prepared(self, history: History) -> Model:
         """Returns the model unchanged.
 
-        The override exists only to make `needs_whole_history` true, because `interpretations` must see all operations.
+        Overriding this method tells the checker that the model needs the whole history before it can check any key.
         """
         return self
 
@@ -199,9 +199,9 @@ number.
         return sorted(candidates, key=lambda reading: reading.is_fallback)
 
     def _candidate_layouts(self, operations: Sequence[Op]) -> Iterator[tuple[VersionLayout, list[MeaningChoice], bool]]:
-        """Yields each plausible way to read the version fields of this history.
+        """Yields each plausible interpretation of the history's version fields.
 
-        Each item has the parser, the assumptions that it makes, and whether it is only a lenient last resort.
+        Each item is (parser, assumptions, is_fallback). A fallback is a lenient interpretation, used as a last resort.
         """
         for layout, choices, is_fallback in self._candidate_write_layouts(operations):
             revisions = (layout.parse_call(op).version for op in operations if op.f in READS)
@@ -224,7 +224,7 @@ number.
     def _candidate_write_layouts(
         self, operations: Sequence[Op]
     ) -> Iterator[tuple[VersionLayout, list[MeaningChoice], bool]]:
-        """Yields a parser for each meaning of the version in a write request: the expected or the new version."""
+        """Yields the possible interpretations of the version in a write request: the expected or the new one."""
         layout = VersionLayout(operations)
         ambiguous = [op for op in operations if layout.written_version(op) is not None]
         if not ambiguous:
@@ -238,8 +238,8 @@ number.
             names = ["expected"]
         else:
             names = ["expected", "new"]
-        # In a table, one row holds both request and response, so its version could be the expected or the new one.
-        # If such a write was refused, it created no version, which makes "expected" more likely.
+        # A table row holds both request and response, so the version of a write may be the expected or the new one.
+        # A refused write creates no version, so a version on a refused write suggests "expected".
         are_equally_likely = not layout.has_inline_versions and all(call.outcome not in _REFUSALS for call in calls)
         for name in names:
             choice = _make_meaning_choice("written-version", name)._replace(
@@ -271,7 +271,7 @@ number.
     def _configure_copy(
         self, layout: VersionLayout, numbering: Numbering, operations: Sequence[Op], calls: Sequence[VersionedCall]
     ) -> Versioned:
-        """Returns a copy of the model that knows where this history records versions and how the store assigns them."""
+        """Returns a copy of the model that is set up for this history's version fields and version numbering."""
         model = copy.copy(self)
         model.layout = layout
         model.numbering = numbering
@@ -286,8 +286,7 @@ number.
                 first_version = 0  # Versions start at 0, as they do in ZooKeeper.
             if call.value is None and op.key in deleted_keys and call.version not in _NO_VERSION:
                 tombstones.add((op.key, call.version))
-            # Version numbers may restart after a delete, so on a key that is deleted one number can belong to any
-            # value.
+            # Skip the version numbers of deleted keys: numbering may restart, so one number can have several values.
             if call.value is not None and not (is_integer(call.version) and op.key in deleted_keys):
                 values_by_version.setdefault((op.key, call.version), set()).add(call.value)
         model.first_version = first_version
@@ -301,10 +300,9 @@ number.
         return model
 
     def as_register(self, operations: Sequence[Op]) -> Interpretation | None:
-        """Returns the history without versions, as a register, in which stale reads and lost updates are found in
-        linear time.
+        """Converts the history to plain register operations without versions, which can be checked in linear time.
 
-        A conditional write becomes a cas if its version belongs to one known value, and a plain write otherwise.
+        A conditional write becomes a cas if its expected version identifies one value, and a plain write otherwise.
         Returns None if the keys do not start empty, or if an empty value could be mistaken for a missing key.
         """
         if self.init.exists or any(op.f in WRITES and self.calls[id(op)][1].value in {None, ""} for op in operations):
@@ -367,10 +365,9 @@ number.
             yield chosen or "contended", [_as_plain_failure(op) if op.invoked in excused else op for op in operations]
 
     def _canonical_call(self, op: Op) -> VersionedCall:
-        """Parses the operation. If a timed-out write has a value that nothing observes, a placeholder replaces the
-        value.
+        """Parses the operation, and replaces the value of a timed-out write with a placeholder if nobody read it.
 
-        This makes such writes interchangeable in the search.
+        The search can then treat all such writes as interchangeable.
         """
         cached = self.calls.get(id(op))
         if cached is not None and cached[0] is op:
@@ -478,7 +475,7 @@ number.
         self, entry: VersionedEntry, key: Hashable, version: Hashable, *, wants_equal: bool
     ) -> bool:
         if entry.value is SpecialValue.DELETED and self.tombstones:
-            # Some stores give a delete a version, and expect that version or 0 from the write that follows it.
+            # In some stores a delete has its own version. The next write may then expect either that version or 0.
             return not wants_equal or self._version_means_missing_key(version) or (key, version) in self.tombstones
         return self._version_means_missing_key(version) == wants_equal
 
@@ -490,7 +487,7 @@ number.
         return version == "" or (version == 0 and self.first_version != 0)
 
     def _is_next_version(self, entry: VersionedEntry, version: Hashable) -> bool:
-        """Returns whether a store would certainly accept this as the key's next version."""
+        """Returns whether `version` directly follows the key's current version, or is a new key's first version."""
         if self.numbering is Numbering.OPAQUE or not isinstance(version, int):
             return False
         if entry.value is SpecialValue.NEVER_WRITTEN:
@@ -537,8 +534,9 @@ number.
         return None
 
     def _next_version(self, entry: VersionedEntry, *, is_same_value: bool) -> Hashable:
-        """Returns the version after a write. An ETag may be a hash of the value, and a no-op write may keep its
-        revision.
+        """Returns the key's version after a write, or a `HiddenVersion` if it cannot be predicted.
+
+        Rewriting the same value may leave the version unchanged, for example if the ETag is a hash of the value.
         """
         current = entry.version
         if self.numbering is Numbering.OPAQUE:
@@ -554,7 +552,8 @@ number.
         if isinstance(current, HiddenVersion):
             lowest = current.at_least
         if not isinstance(lowest, int):
-            return HiddenVersion(self.first_version)  # After a delete, versions may restart or continue.
+            # The new version is unknown, because numbering may restart or continue after a delete.
+            return HiddenVersion(self.first_version)
         if is_same_value and not is_counter:
             return HiddenVersion(lowest)
         return HiddenVersion(lowest + 1)
@@ -564,7 +563,10 @@ number.
         return op.f in READS or call.outcome in _REFUSALS
 
     def _may_reveal_hidden_version(self, op: Op, call: VersionedCall) -> bool:
-        """Returns whether a read or a refused write may reveal a version that was unknown, and so change the state."""
+        """Returns whether a read or a refused write may reveal a version that the model does not know yet.
+
+        Such an operation is not read-only, because the model records the version in its state.
+        """
         if self.init.value in {SpecialValue.ANYTHING, SpecialValue.ANY_VALUE} or isinstance(
             self.init.version, HiddenVersion
         ):
@@ -625,7 +627,10 @@ number.
 
 
 def is_version_field_possibly_metadata(history: History) -> bool:
-    """Returns whether only an extra field named `version` suggests versions. It may be a schema's or a client's."""
+    """Returns whether the history's `version` field may be unrelated metadata, such as a schema or client version.
+
+    That is possible if nothing else suggests versioning: no write has a condition, and none was refused.
+    """
     operations = list(history)
     layout = VersionLayout(operations)
     if layout.version_name != "version" or layout.has_conditions or layout.has_inline_versions:
@@ -649,7 +654,7 @@ def _initial_entry(init: Any) -> VersionedEntry:
 
 
 def _find_unobserved_values(operations: Sequence[Op], calls: Sequence[VersionedCall]) -> set[Hashable]:
-    """Returns the (key, value) pairs that occur in one indeterminate write and in no other operation."""
+    """Returns the (key, value) pairs of the indeterminate writes whose value no other operation wrote or read."""
     pairs = list(zip(operations, calls, strict=True))
     counts = Counter((op.key, call.value) for op, call in pairs)
     timed_out = ((op.key, call.value) for op, call in pairs if op.f in WRITES and op.type == INFO)
@@ -661,7 +666,7 @@ def _make_meaning_choice(subject: str, meaning: str) -> MeaningChoice:
 
 
 def _may_have_versions(history: History) -> bool:
-    """Rules out most histories without looking at all their operations."""
+    """Quickly checks whether the history might contain versions or conditional writes. May return false positives."""
     if not CREATES.isdisjoint(history.functions()):
         return True
     if isinstance(history.operations, ColumnarOperations):
@@ -690,7 +695,10 @@ def _reads_return_what_was_written(operations: Sequence[Op]) -> bool:
 
 
 def _reads_return_collections(layout: VersionLayout, operations: Sequence[Op]) -> bool:
-    """Returns whether a read returned a list that nobody wrote: then `insert` adds an element, and creates no key."""
+    """Returns whether some read returned a collection that was never written as a whole.
+
+    If so, the history's `insert` adds an element to a collection, and does not create a key.
+    """
     written = {layout.parse_call(op).value for op in operations if op.f in WRITES}
     values = (layout.parse_response(op).value for op in operations if op.f in READS)
     return any(isinstance(value, list | tuple | set | frozenset) and freeze(value) not in written for value in values)
@@ -721,7 +729,7 @@ def _is_refused_without_condition(call: VersionedCall) -> bool:
 
 
 def _with_implied_type(op: Op, call: VersionedCall) -> Op:
-    """Returns the operation with the type that its response implies, such as `info` for the result "ErrMaybe"."""
+    """Corrects the operation's type to match its response. For example, the result "ErrMaybe" makes it `info`."""
     if call.outcome is CallOutcome.UNKNOWN:
         return msgspec.structs.replace(op, type=INFO, result=None, returned=None)
     if call.outcome is CallOutcome.APPLIED or op.type == FAIL:

@@ -41,7 +41,7 @@ class WorkQueue(InvariantModel):
         """Follows each element from its enqueue to its last delivery."""
         enqueues: dict[Hashable, Op] = {}
         deliveries: dict[Hashable, list[Op]] = {}
-        # The positions at which the receives that returned nil or have an unknown outcome were invoked.
+        # The invocation positions of all receives that returned nil or were indeterminate.
         empty_receive_starts: list[int] = []
         last_empty_drain = -1
         for op in meter.iter_with_budget(sorted(operations, key=_end_position)):
@@ -131,8 +131,10 @@ def _find_invalid_deliveries(
 def _find_reordering(
     enqueues: Mapping[Hashable, Op], deliveries: Mapping[Hashable, Sequence[Op]], empty_receive_starts: Sequence[int]
 ) -> Iterator[KeyAnomaly]:
-    """Yields the first element that was delivered out of order, unless earlier empty or indeterminate receives explain
-    it.
+    """Yields an anomaly for the first element that was delivered out of FIFO order.
+
+    A receive that returned nil or timed out may have taken an element without reporting it. So each such receive
+    excuses one skipped element.
     """
 
     def enqueue_of(receive: Op) -> Op:
@@ -145,7 +147,7 @@ def _find_reordering(
     overtaken = []
     for element, enqueue in enqueues.items():
         receives = deliveries.get(element, [])
-        # The elements from this index on were certainly enqueued after this element.
+        # first_deliveries[later_index:] delivered elements that were certainly enqueued after `element`.
         later_index = bisect_right(enqueue_starts, min(map(_end_position, [enqueue, *receives])))
         if later_index == len(first_deliveries):
             continue

@@ -91,7 +91,10 @@ def is_time_column_name(name: str) -> bool:
 
 
 def is_known_column_name(name: str) -> bool:
-    """Checks whether a name has a definite meaning. A name such as "table", which might be the key, has none."""
+    """Checks whether the reader knows for certain what a column with this name holds.
+
+    An ambiguous name does not count. For example, a column named "table" may or may not hold the key.
+    """
     role, _ = parse_column_name(name)
     return role not in {None, "object"} or normalize_cell(name) in _METADATA_NAMES or is_http_status_field_name(name)
 
@@ -155,7 +158,7 @@ def _column_name(header_cell: Any, number: int) -> str:
 def _correct_role_by_content(role: str | None, name: str, cells: Sequence[Any]) -> str | None:
     """Corrects misleading names. People often put the function under "type", and the status under "result"."""
     if role == "type" and is_http_status_field_name(name) and are_http_statuses(cells):
-        return None  # The column gets no role, because `apply_http_statuses` reads it later as an extra column.
+        return None  # Leave HTTP status columns without a role. `apply_http_statuses` interprets them later.
     if role in {"f", "result"} and all(map(is_status_word, cells)):
         return "type"
     if normalize_cell(name) == "type" and not any(map(is_status_word, cells)):

@@ -106,7 +106,7 @@ def rename_aliased_fields(event: dict[str, Any]) -> bool:
             and event.get("f") in ECHOED_FUNCTIONS
             and is_status_word(event[alias])
         ):
-            continue  # An update's "result": "OK" is a status, which stays an extra field.
+            continue  # "result": "OK" on an update is a status and not a value, so do not rename the field.
         event[standard_name] = event.pop(alias)
         was_renamed = True
     return was_renamed
@@ -119,9 +119,8 @@ def _find_aliases(names: tuple[str, ...]) -> dict[str, str]:
     for name in names:
         role, _ = parse_column_name(name)
         names_by_role.setdefault(role, []).append(name)
-    if (
-        "type" not in names or "start" in names_by_role
-    ):  # The table reader handles such an object; see `should_read_as_table_row`.
+    # An object without a `type` field, or with a start time, is read as a table row instead of as an event.
+    if "type" not in names or "start" in names_by_role:
         return {}
     aliases = {}
     for standard_name, roles in _ROLES_BY_EVENT_FIELD.items():
@@ -142,7 +141,10 @@ class ResultFields:
         self._arguments: dict[str, Any] = {}
 
     def apply(self, event: dict[str, Any]) -> dict[str, Any]:
-        """Takes the next event, changes it in place if necessary, and returns it."""
+        """Moves a completion's result field into its `value` if needed, in place, and returns the event.
+
+        Call this for every event in order, because it remembers the argument of each invocation.
+        """
         if event.get("type") == INVOKE:
             self._arguments[str(get_event_process(event))] = event.get("value")
             return event
@@ -170,7 +172,7 @@ def reject_unrecognized_value_field(events: Sequence[Mapping[str, Any]]) -> None
         candidates = [event for event in events if event.get("f") == f and event.get("type") in {None, event_type}]
         if any("value" in event for event in candidates):
             continue
-        # A field cannot hold this function's values if other functions have it next to their own `value` field.
+        # Skip fields that also occur in operations that do have a `value`: such a field must hold something else.
         other_functions = functions_with_values - {f}
         unrelated_names = set(chain.from_iterable(event for event in events if event.get("f") in other_functions))
         for name in chain.from_iterable(candidates):
@@ -265,7 +267,7 @@ class _TableReader:
         self._columns, self._extra_columns = assign_column_roles(header, [row.cells for row in rows])
         self._header_text = ", ".join(str(cell) for cell in header if normalize_cell(cell))
         self._warnings: list[str] = []
-        # A result column is used even if all its cells are empty, but not if it turned out to hold statuses.
+        # An empty result column still counts. One that holds statuses such as "ok" does not.
         result_positions = {position for position, name in enumerate(header) if is_result_column_name(str(name))}
         if "type" in self._columns:
             result_positions.discard(self._columns["type"].position)
@@ -280,7 +282,7 @@ class _TableReader:
         ]
 
     def read_history(self) -> History:
-        """Reads the rows as events if any of them is an invocation, and otherwise as whole operations."""
+        """Builds the history. If the table has `invoke` rows, each row is an event. Otherwise each is an operation."""
         if not self._rows:
             return History(())
         if "f" not in self._columns:
@@ -306,7 +308,7 @@ class _TableReader:
         return are_http_statuses(filter(normalize_cell, cells))
 
     def _are_results_http_statuses(self) -> bool:
-        """Checks whether the result column holds HTTP statuses even for reads, whose values are in another column."""
+        """Checks whether the column named like a result actually holds HTTP status codes, even in the rows of reads."""
         f, value, result = (self._columns.get(role) for role in ("f", "value", "result"))
         if (
             f is None
@@ -315,24 +317,24 @@ class _TableReader:
             or not self._has_http_statuses(result)
         ):
             return False
-        # Without a value column, status codes in the result column would be mistaken for the written values.
+        # There is no value column, so assume statuses only if some unrecognized column could hold the values.
         if value is None:
             codes = {status_code(row.cells[result.position]) for row in self._rows} - {None}
             has_unknown_column = not all(is_known_column_name(column.name) for column in self._extra_columns)
             return has_unknown_column and 200 in codes and codes <= USUAL_STATUSES
         if any(normalize_cell(row.cells[value.position]) == "200" for row in self._rows):
-            return False  # The number 200 also occurs in the value column, so a read could really return it.
+            return False  # 200 is also a stored value, so a result of 200 need not be an HTTP status.
         reads = (row.cells for row in self._rows if normalize_cell(row.cells[f.position]) in {"get", "read"})
         return any(
             normalize_cell(cells[value.position]) and normalize_cell(cells[result.position]) == "200" for cells in reads
         )
 
     def _treat_columns_as_extra(self, *roles: str) -> None:
-        """Treats the columns that do not apply to this kind of table as extra, user-defined columns."""
+        """Takes these roles away from their columns, which then count as extra, user-defined columns."""
         self._extra_columns += [self._columns.pop(role) for role in roles if role in self._columns]
 
     def _iter_filled_cells(self, event_types: Sequence[str | None]) -> Iterator[dict[str, Any]]:
-        """Yields each row's non-empty cells as an event. Its type is None if the rows are whole operations."""
+        """Yields each row as a dict of its non-empty cells. The entry "type" is None unless the rows are events."""
         names = {column.position: role for role, column in self._columns.items()}
         if "result" in self._columns:
             names[self._columns["result"].position] = "value"
@@ -417,7 +419,10 @@ class _TableReader:
         return History.from_intervals(operations)
 
     def _determine_outcome(self, row: TableRow, status: str | None, end: int | None, result: Any, error: Any) -> str:
-        """Returns ok, fail or info. Raises `HistoryError` if an operation without a status may have failed."""
+        """Returns the row's outcome: ok, fail or info.
+
+        Raises `HistoryError` if the table has no status column and the row looks like a failure.
+        """
         if status == OK and is_never_returned_sentinel(row.cells[self._columns["end"].position]):
             return INFO
         if status is not None:
@@ -441,7 +446,10 @@ class _TableReader:
         )
 
     def _is_result_in_value_column(self, f: str) -> bool:
-        """Returns whether to take this function's results from the value column, given that no result cell has any."""
+        """Returns whether the value column holds the results of function `f`, instead of its arguments.
+
+        The caller has checked that no row of `f` has anything in the result column.
+        """
         if self._has_result_column:
             return f in _QUERY_FUNCTIONS
         return f not in _UPDATE_FUNCTIONS
@@ -489,7 +497,10 @@ class _TableReader:
         return values
 
     def _parse_time_columns(self, *roles: str) -> Sequence[Sequence[int | None]]:
-        """Returns the times of each role in nanoseconds. The columns are converted together, to stay comparable."""
+        """Parses the time columns with these roles, such as "start" and "end", into nanoseconds.
+
+        The columns are converted together, so that the same unit is inferred for all of them.
+        """
         columns = [self._columns[role] for role in roles if role in self._columns]
         units_ns = [column.unit_ns for column in columns]
         try:
@@ -505,8 +516,10 @@ class _TableReader:
         return times
 
     def _check_thousands_separators(self, columns: Sequence[Column]) -> None:
-        """Raises an error or warns if a time such as 1.500 may mean 1500. The order of the operations is the same
-        either way.
+        """Warns about a time such as 1.500, where the point could be a thousands separator.
+
+        Raises `HistoryError` instead if the table seems to use decimal commas. The ambiguity does not affect the order
+        of the operations.
         """
         example = find_time_with_ambiguous_point(row.cells[column.position] for row in self._rows for column in columns)
         if example is None:

@@ -91,7 +91,7 @@ class TimeUnit(NamedTuple):
     guessed_name: str | None = None
 
     def convert(self, number: Decimal) -> int:
-        """Returns the time in nanoseconds. Raises `CellError` if it should be a Unix timestamp but is not."""
+        """Converts a time to nanoseconds. Raises `CellError` if the other times are Unix timestamps and this is not."""
         unit_ns = self.nanoseconds or int(_EPOCH_UNITS_NS[bisect_right(_EPOCH_RANGE_BOUNDS, number)])
         if not unit_ns:
             raise CellError(f"the time {number} can't be compared with the others, which count from 1970")
@@ -117,18 +117,18 @@ def infer_time_unit(numbers: npt.NDArray[Any], *, has_decimal_point: bool = Fals
     mean_interval = (numbers.max() - numbers.min()) / len(numbers)
     could_be_seconds = mean_interval < _MAX_PLAUSIBLE_INTERVAL_SECONDS
     too_fast_for_nanoseconds = mean_interval < _MIN_PLAUSIBLE_INTERVAL_NS
-    # Times such as 1.0 and 2.0 count as fractional too, provided that they could be seconds.
+    # Whole numbers written as 1.0 or 2.0 also count as fractions, if seconds are a plausible unit for them.
     is_fractional = has_decimal_point and bool(could_be_seconds or np.any(numbers % 1))
 
     epoch_units = set(np.unique(_epoch_units_ns(numbers)).tolist())
     if 0 not in epoch_units:
-        # A number that looks like Unix seconds or milliseconds could also be nanoseconds since a recent boot.
-        # That mix-up is unlikely for Unix microseconds, because the machine would have to be up for weeks.
+        # Nanoseconds since a recent boot can be mistaken for a Unix timestamp in seconds or milliseconds.
+        # To look like a Unix timestamp in microseconds, they would need weeks of uptime, which is unlikely.
         is_unambiguous = len(epoch_units) > 1 or epoch_units <= {_MICROSECOND, 1}
         if is_unambiguous or is_fractional or too_fast_for_nanoseconds:
             return TimeUnit(nanoseconds=None)
     if is_fractional and could_be_seconds:
-        # The unit is certainly seconds if milliseconds would make the operations implausibly fast.
+        # If the unit were milliseconds, the events would be implausibly close together. So it is seconds.
         if mean_interval * _MILLISECOND < _MIN_PLAUSIBLE_INTERVAL_NS:
             return TimeUnit(_SECOND)
         return TimeUnit(_SECOND, "seconds")
@@ -156,10 +156,10 @@ def _count_decimal_places(number: Decimal) -> int:
 def convert_time_columns_to_ns(
     columns: Sequence[Sequence[Timestamp | None]], units_ns: Sequence[int | None]
 ) -> tuple[list[list[int | None]], TimeUnit]:
-    """Converts time columns to nanoseconds. `units_ns` has the unit from each column's name, or None.
+    """Converts time columns to nanoseconds. Returns the converted columns and the inferred unit.
 
-    Returns the converted columns and the unit that was inferred for columns without one. Raises `CellError` if the
-    times cannot be compared with each other.
+    `units_ns` has the unit that each column's header states, or None if the unit must be inferred. Raises `CellError`
+    if the times cannot be compared with each other.
     """
     timestamps = [timestamp for timestamp in chain.from_iterable(columns) if timestamp is not None]
     kinds = {kind for kind, _ in timestamps}
@@ -198,20 +198,22 @@ def find_time_with_ambiguous_point(cells: Iterable[Any]) -> str | None:
     return None
 
 
-def is_never_returned_sentinel(end: Any) -> bool:
+def is_never_returned_sentinel(end_time: Any) -> bool:
     """Recognizes the end times that recorders give an operation that never returned, such as Go's `math.MaxInt64`."""
-    if isinstance(end, str):
-        if not _MAY_MEAN_NEVER.match(end):
+    if isinstance(end_time, str):
+        if not _MAY_MEAN_NEVER.match(end_time):
             return False
         try:
-            end = float(end.replace(",", ".").strip("# "))
+            end_time = float(end_time.replace(",", ".").strip("# "))
         except ValueError:
             return False
-    if not isinstance(end, int | float):
+    if not isinstance(end_time, int | float):
         return False
-    # 2**53 - 1 is JavaScript's largest safe integer. Floats and spreadsheets keep only the first digits of the 64-bit
-    # limits, so those are compared approximately.
-    return end in {math.inf, 2**53 - 1} or any(0.999999 * limit < end < 1.000001 * limit for limit in (2**63, 2**64))
+    # 2**53 - 1 is JavaScript's largest safe integer.
+    # 2**63 and 2**64 are compared approximately, because floats and spreadsheets round them.
+    return end_time in {math.inf, 2**53 - 1} or any(
+        0.999999 * limit < end_time < 1.000001 * limit for limit in (2**63, 2**64)
+    )
 
 
 def parse_timestamp(cell: Any) -> Timestamp:
@@ -285,7 +287,7 @@ class EventTimes:
     """
 
     def __init__(self, events: NumberedEvents, lookahead: int | None = LOOKAHEAD_EVENTS) -> None:
-        """Infers the unit from the first `lookahead` events, or from all if it is None. This consumes `events`."""
+        """Infers the time unit from the first `lookahead` events (None means all). Consumes the iterator `events`."""
         raw_times = []
         timestamps = []
         # Errors are ignored here, because they are raised again with a line number when the history itself is read.
@@ -306,9 +308,10 @@ class EventTimes:
         self.warnings = self._unit.warnings()
 
     def convert_events(self, events: NumberedEvents) -> NumberedEvents:
-        """Yields the events with their converted time in the field `t`.
+        """Yields the events with their time converted to nanoseconds in the field `t`.
 
-        Raises `HistoryError` if a time cannot be compared with the first ones, and `LateFractionError`.
+        Raises `HistoryError` if the history mixes kinds of time, such as dates and numbers. Raises `LateFractionError`
+        if a time has a fraction although all sampled times were integers.
         """
         for line, event in events:
             raw_time = _event_time(event)
@@ -336,8 +339,8 @@ def _event_time(event: dict[str, Any]) -> Any:
 def scale_to_nanoseconds(history: History) -> History:
     """Infers the unit of a history's integer times and converts them to nanoseconds.
 
-    A history whose events have indices is returned unchanged, because the recorders that write indices (Jepsen and
-    Splitbrain) also write nanoseconds.
+    Histories from Jepsen and Splitbrain already use nanoseconds, and are returned unchanged. They are recognized by the
+    `index` field of their events.
     """
     columns = history.columns
     if not len(columns) or history.kept or not can_order_by_time(columns):

@@ -77,7 +77,10 @@ def _enforce_sheet_size_limit(rows: int, columns: int) -> None:
 
 
 def _compact_archive(data: bytes) -> bytes | None:
-    """Enforces size limits on a zipped workbook. Returns a copy without empty rows and columns if needed, or None."""
+    """Returns a copy of a zipped workbook without its empty rows and columns, or None if no sheet is mostly empty.
+
+    Raises `HistoryError` if the workbook is too large.
+    """
     with zipfile.ZipFile(io.BytesIO(data)) as archive:
         size = sum(member.file_size for member in archive.infolist())
         if size > input_limits.MAX_WORKBOOK_BYTES:
