@@ -44,7 +44,7 @@ from splitbrain.workloads.generator import Op, is_read
 
 CLIENTS_PER_NODE = 8
 POLL_INTERVAL_NS = 20 * MILLISECOND
-# A fault has this much time to take effect, and the cluster has as much time to recover after the heal.
+# A test waits this long for a fault to take effect, and again for the cluster to recover after the fault ends.
 FAULT_PHASE_TIMEOUT_SECONDS = 60.0
 # Reads during a fault get a short timeout, because a partitioned node may never respond.
 READ_DURING_FAULT_TIMEOUT_SECONDS = 1.0
@@ -53,7 +53,7 @@ RECOVERY_TIMEOUT_SECONDS = 30.0
 RETRY_INTERVAL_SECONDS = 0.1
 # The test decides when its fault ends, so the fault's planned end is a time that is never reached.
 OPEN_END_NS = 1 << 62
-# These phases mean that a fault has failed, so a test stops waiting for the fault to take effect or to heal.
+# If a fault reaches one of these states, its injection or removal has failed, and the test stops waiting for it.
 FAULT_FAILURE_PHASES = frozenset(
     {FaultPhase.FAILED, FaultPhase.UNSUPPORTED, FaultPhase.NOT_REACHED, FaultPhase.NO_EFFECT, FaultPhase.HEAL_FAILED}
 )
@@ -80,7 +80,7 @@ class Recorder:
 
     @contextmanager
     def call(self, f: str, key: Any = None, value: Any = None) -> Iterator[RecordedCall]:
-        """Records an operation of your own client.
+        """Records an operation that the test performs through its own client library.
 
         Use it as in `with history.call("read", "x") as call: call.result = client.get("x")`. If the block raises
         `NotDone`, the operation is recorded as failed. After any other exception, its outcome is recorded as unknown.
@@ -230,10 +230,10 @@ class ClusterUnderTest:
         return future.result()
 
     def _restore_original_value(self, value: Any) -> Any:
-        """Restores the type of a value: returns 5 for "5" if the test has used the number 5 first, and vice versa.
+        """Converts a value that was read back to the type that the test wrote, for example "5" back to 5.
 
-        Adapters receive the text "5" for the number 5, and the text "5" may come back as the number 5. Without this
-        mapping, the checker would see a read of a value that was never written.
+        Values pass through adapters as text, so 5 and "5" cannot be told apart. The type that the test used first wins.
+        Otherwise, the checker would see a read of a value that was never written.
         """
         if isinstance(value, list | tuple):
             return [self._restore_original_element(element) for element in value]
@@ -268,11 +268,14 @@ class ClusterUnderTest:
             self._cluster.heal(fault.id)
             self._active_faults.discard(fault.id)
             self._await_fault_phase(fault.id, FaultPhase.HEAL_CONFIRMED, f"the cluster did not recover from {fault.id}")
-        # A crash fault or a power cut may have stopped the recording of crash points, so the recording is restarted.
+        # Resume recording the nodes' file system calls, because a crash or a power cut may have stopped that recording.
         self.record_crash_points()
 
     def _build_fault(self, name: str) -> Fault:
-        """Returns a fault without a planned end. Raises `UsageError`, or `ClusterError` if the fault is unsupported."""
+        """Creates a fault by name. The fault lasts until the test ends it.
+
+        Raises `UsageError` for an invalid name, and `ClusterError` if this cluster does not support the fault.
+        """
         fault_type, _, variant = qualify_fault_name(name).partition(":")
         require_known_name("fault", fault_type, (*FAULT_TYPES, *FAULT_NAMES_BY_KIND))
         policy = FAULT_TYPES[fault_type].schedule_policy if fault_type in FAULT_TYPES else None
@@ -284,7 +287,8 @@ class ClusterUnderTest:
         if unsupported := self._cluster.check_fault_support(fault_type):
             raise ClusterError(f"{fault_type} faults do not work here: {unsupported.reason}")
         variant = variant or policy.variants[0]
-        # `check_fault_support` does not notice that the cluster was started without the interception of its disks.
+        # Some faults intercept the nodes' file system calls, which must be enabled when the cluster starts.
+        # `check_fault_support` does not test for that.
         if _needs_disk_interception(fault_type, variant) and self._cluster.context.optional_disks is None:
             raise UsageError(
                 f"the fault {name!r} must intercept the nodes' file system calls:"
@@ -337,9 +341,8 @@ class ClusterUnderTest:
     def _await_recovery(self, node: str) -> None:
         """Waits until a read succeeds at a node that was just started.
 
-        Returns at once during a fault, or while any node is down or held, since reads may then fail.
-
-        The read uses a key that no test writes, so it cannot make the history invalid.
+        Returns at once if a fault is active, or if any node is down or blocked at a crash point, because reads may then
+        fail. The read uses a key that no test writes, so it cannot make the history invalid.
         """
         __tracebackhide__ = True
         if self._active_faults or not all(observed.is_undisturbed for observed in self._observed_nodes.values()):

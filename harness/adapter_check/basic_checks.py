@@ -1,7 +1,7 @@
 """Checks an adapter's registers and lists without faults: values, compare-and-set, fresh reads, concurrent clients.
 
-Each check raises `NoResponseError` if an operation does not succeed. The check is then repeated, and if it can never be
-completed, that is a finding too.
+A check raises `NoResponseError` if one of its operations does not succeed. The caller then repeats the check, and
+reports a problem if every repetition fails too.
 """
 
 from __future__ import annotations
@@ -33,7 +33,8 @@ NO_SHARED_STATE_ADVICE = (
 NO_CACHING_ADVICE = "Send each read to the node, and do not cache responses"
 STORE_IS_STALE = "the store has lost the write or returns a stale state"
 STORE_HAS_CONCURRENCY_BUG = "the store mishandles concurrent clients"
-# An overloaded store may refuse or close connections. A client notices that even while responses are dropped.
+# CONNECTION_ERROR matches the errors of a refused or closed connection, which an overloaded store may cause. Such an
+# error reaches the client even while the check drops the store's responses.
 CONNECTION_ERROR = re.compile(r"connect-failed|broken: (Connection|BrokenPipe|RemoteDisconnected)|\w*ConnectionError")
 
 
@@ -46,7 +47,7 @@ class ConcurrencyProblem(NamedTuple):
 
 
 class DelayedOperation(NamedTuple):
-    """An operation whose response was delayed for a moment."""
+    """The result of an operation whose response the check has delayed on the network."""
 
     method: str
     result: ClientResult
@@ -57,7 +58,8 @@ class DelayedOperation(NamedTuple):
 def check_registers(fixture: CheckFixture, collector: FindingCollector) -> None:
     """Checks that a read returns the value that was written to its key, and None for a key that was never written."""
     key = fixture.new_key()
-    fixture.run_or_raise("write", f"{key}0", 1)  # This longer key exposes an adapter that reads by prefix.
+    # The adapter must not match keys by prefix. To test that, write a longer key that starts with `key`.
+    fixture.run_or_raise("write", f"{key}0", 1)
     initial = fixture.run_or_raise("read", key)
     if initial == 1:
         problem = f"returns for the key '{key}' the value that was written to '{key}0'"
@@ -82,9 +84,9 @@ def check_registers(fixture: CheckFixture, collector: FindingCollector) -> None:
 
 
 def _differs_only_in_format(result: Any, written: Sequence[int]) -> bool:
-    """Returns whether a wrong result contains exactly the written numbers, so that only its format is wrong.
+    """Returns whether a wrong result has the right numbers in the wrong format, such as "1 2" instead of [1, 2].
 
-    That is a mistake of the adapter, not of the store.
+    A wrong format is a mistake of the adapter, not of the store.
     """
     return re.findall(r"-?\d+", str(result)) == list(map(str, written))
 
@@ -92,10 +94,10 @@ def _differs_only_in_format(result: Any, written: Sequence[int]) -> bool:
 def _report_stale_read(
     fixture: CheckFixture, collector: FindingCollector, read: str, key: str, stale: Any, written: int, *, home: str
 ) -> None:
-    """Reports a read that stays stale.
+    """Reports a read that keeps returning an old value.
 
-    The store may be the cause only if the read really contacts a node, and if another client gets the same stale value
-    from that node. Otherwise, the adapter caches.
+    The adapter is blamed for caching, unless the read contacts a node and a second client gets the same old value from
+    that node. In that case, the store may be the cause.
     """
     other_home = fixture.witness if home == fixture.home else fixture.home
     other_clients_value = fixture.run_or_raise(read, key, home=other_home, preferred_node=home)
@@ -187,7 +189,8 @@ def check_concurrent_clients(fixture: CheckFixture, collector: FindingCollector)
     """
     homes_in_one_process = [fixture.home] * CONCURRENT_CLIENT_COUNT
     for read, update in collector.pairs_without_findings(fixture.read_update_pairs):
-        # The problem has to show twice: a busy machine may lose a request now and then, and the leader may change.
+        # Report a problem only if it occurs twice. On a busy machine, a single request may be lost, or the leader may
+        # change.
         if _find_concurrency_problem(fixture, collector, read, update, homes_in_one_process) is None:
             continue
         problem = _find_concurrency_problem(fixture, collector, read, update, homes_in_one_process)
@@ -206,9 +209,9 @@ def check_concurrent_clients(fixture: CheckFixture, collector: FindingCollector)
 def _find_concurrency_problem(
     fixture: CheckFixture, collector: FindingCollector, read: str, update: str, homes: Sequence[str]
 ) -> ConcurrencyProblem | None:
-    """Lets several concurrent clients each write a key and read it back. Returns the first problem, or None.
+    """Runs concurrent clients that each write a key and read it back. Returns the first problem, or None.
 
-    `homes` has one entry for each client: the node in whose client process it runs.
+    Each node has a process that runs clients. `homes` names that node for each client.
     """
     keys = [fixture.new_key() for _ in homes]
     updates = [(update, key, value) for value, key in enumerate(keys, start=1)]
@@ -221,7 +224,8 @@ def _find_concurrency_problem(
             continue
         if fixture.read_until_equal(read, key, expected, home=fixture.home) != expected:
             return ConcurrencyProblem(update, "mixes up concurrent clients: one of them changed the value of another")
-        if read_result.value:  # An empty result is merely stale, whereas any other result belongs to another key.
+        # An empty result may just be a stale read. Any other wrong value must come from another client's key.
+        if read_result.value:
             return ConcurrencyProblem(read, "mixes up concurrent clients: one of them got the response of another")
     failures = [operation for operation in (*writes, *reads) if not operation.result.is_ok]
     return _find_unexplained_failure(failures, collector)
@@ -230,11 +234,12 @@ def _find_concurrency_problem(
 def _find_unexplained_failure(
     failures: Sequence[DelayedOperation], collector: FindingCollector
 ) -> ConcurrencyProblem | None:
-    """Returns a failure that a busy store does not explain, if there is one.
+    """Returns a failure of concurrent operations that points to a bug in the adapter, or None.
 
-    A store may reject concurrent requests ("database is locked"), and an adapter may always pass such an error on as an
-    unknown outcome. That only gets a note. But an operation that fails before any response can arrive has failed in the
-    client, and one that times out may have lost its response to another client.
+    Two kinds of failure are suspicious. If an operation fails before any response can arrive, the error comes from the
+    client. If an operation times out, another client may have taken its response.
+
+    Other failures only produce a note, because a busy store may reject requests ("database is locked").
     """
     problem = "fails if several clients send requests at the same time"
     for method, result, ended_early in failures:
@@ -255,7 +260,10 @@ def _find_unexplained_failure(
 def _run_with_delayed_responses(
     fixture: CheckFixture, operations: Sequence[KeyedOperation], homes: Sequence[str]
 ) -> list[DelayedOperation]:
-    """Sends all requests before the first response may arrive, as far as the network can be controlled."""
+    """Runs operations so that they overlap: the network holds back all responses until every request is sent.
+
+    If this cluster cannot drop packets, the operations are merely started together.
+    """
     with fixture.dropping_responses(*homes) if fixture.network else nullcontext():
         op_ids = [
             fixture.start_operation(*operation, home=home) for operation, home in zip(operations, homes, strict=True)

@@ -27,7 +27,7 @@ class AdapterFinding(msgspec.Struct, frozen=True):
 
     @property
     def message(self) -> str:
-        """The complete text for the user."""
+        """The problem and the advice for fixing it, formatted as one message for the user."""
         if not self.method:
             return self.problem
         subject = f"{self.method}()"
@@ -49,7 +49,8 @@ class FindingCollector:
         self._method_locations = capabilities.method_locations
         self.findings: list[AdapterFinding] = []
         self.notes: list[str] = []  # Notes are observations that are worth knowing, but are not mistakes.
-        self.failover_seconds: float | None = None  # This stays None unless a killed leader was replaced.
+        # This is the time that the cluster took to replace a killed leader, or None if no failover was measured.
+        self.failover_seconds: float | None = None
 
     def add_finding(self, method: str, problem: str, advice: str, store_explanation: str | None = None) -> None:
         """Records that an adapter method is wrong.

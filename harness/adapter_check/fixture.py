@@ -19,21 +19,26 @@ from splitbrain.harness.net.interface import AddressPair, LossyNetwork
 from splitbrain.harness.nodes.node_output import summarize_node_output
 from splitbrain.harness.util.units import SECOND
 
-CLIENTS_PER_NODE = 30  # Each node needs one client for every operation that an adapter can have.
+# Some checks run all kinds of operation at once, so there must be at least one client for each kind.
+CLIENTS_PER_NODE = 30
 OPERATION_TIMEOUT_SECONDS = 5.0
 PROBE_TIMEOUT_SECONDS = 1.0
 REPLICATION_TIMEOUT_SECONDS = 5.0  # A healthy store replicates an update to all nodes well within this time.
 POLL_INTERVAL_SECONDS = 0.05
-# To count packets without dropping any, the checks install a drop rule that first lets this many packets pass.
+# The checks count packets with a rule of the form "drop after N packets". With this large N, nothing is dropped.
 ALLOW_ALL_PACKETS = 10_000
-FIRST_UNIQUE_VALUE = 100  # The checks use smaller numbers as fixed values.
+# Generated test values start here, so that they never equal the small constants that the checks write.
+FIRST_UNIQUE_VALUE = 100
 
 KeyedOperation = tuple[str, str, Any]
 """The function, key and value of an operation."""
 
 
 def expected_read_result(read_method: str, *written_values: int) -> Any:
-    """Returns the correct result of a read after these updates: the last value of a register, or a list of all."""
+    """Returns what a read must return after `written_values` were written to one key.
+
+    A register must return the last value. A list must return all values in order.
+    """
     return written_values[-1] if read_method == "read" else list(written_values)
 
 
@@ -87,24 +92,26 @@ class CheckFixture:
     """Runs operations on a cluster. All methods that wait raise `ClusterError` if a node or the adapter fails."""
 
     def __init__(self, cluster: RealCluster, cancelled: Event) -> None:
-        """Wraps a running cluster. The caller can set the event `cancelled` to abort the check."""
+        """Wraps a running cluster. Another thread can abort the adapter check by setting the event `cancelled`."""
         self.cluster = cluster
         self.capabilities = cluster.adapter.capabilities
         self.nodes = cluster.node_ids
-        # The clients of the node `home` send most operations, and the checks drop the responses to those clients.
-        # The clients of the node `witness` are left undisturbed, and read what really happened in the store.
+        # Each node has its own group of clients. The checks give two of these groups a special role:
+        # - The clients of the node `home` send most operations. The checks drop the responses to these clients.
+        # - The clients of the node `witness` lose no packets. They read what really happened in the store.
         # In a cluster of one node, `home` and `witness` are the same node.
         self.home = self.nodes[0]
         self.has_witness = len(self.nodes) > 1
         self.witness = self.nodes[1] if self.has_witness else self.home
         self._cancelled = cancelled
         self._counter = itertools.count(1)
-        self._list_keys: set[str] = set()  # A transaction has appended to these keys, so they hold lists.
+        # These are the keys that transactions have used as lists rather than as registers.
+        self._list_keys: set[str] = set()
         worker_count = CLIENTS_PER_NODE * len(self.nodes)
         self._idle_workers = {
             node: set(range(index, worker_count, len(self.nodes))) for index, node in enumerate(self.nodes)
         }
-        # This dict maps a key to the node that served its read, if that read was redirected.
+        # If a read of a key was redirected to another node, this dict maps the key to that node.
         self._serving_node_by_key: dict[str, str] = {}
         self._home_and_worker_by_op: dict[str, tuple[str, int]] = {}
         self._results: dict[str, ClientResult] = {}
@@ -118,12 +125,12 @@ class CheckFixture:
 
     @property
     def read_update_pairs(self) -> list[tuple[str, str]]:
-        """The pairs ("read", "write") and ("elements", "append"), each only if the adapter has both methods."""
+        """The pairs (read method, update method) that the adapter implements, for registers and for lists."""
         return [pair for pair in (("read", "write"), ("elements", "append")) if self.has_methods(*pair)]
 
     @cached_property
     def supported_transaction_updates(self) -> frozenset[str]:
-        """The updates that the adapter supports in transactions: "append", "w" (write) or both.
+        """The kinds of update that work inside the adapter's transactions: "append", "w" (write) or both.
 
         Raises `NoResponseError` if the adapter has transactions, but neither update succeeds.
         """
@@ -156,12 +163,12 @@ class CheckFixture:
         preferred_node: str | None = None,
         stop_at_refusal: bool = False,
     ) -> str:
-        """Starts an operation on a client of the node `home`, and returns the operation's id.
+        """Starts an operation, and returns its id. `home` names the node whose group of clients runs the operation.
 
-        Consecutive operations reuse the same client, and so its connections, unless that client is still busy or
-        `use_fresh_client` is set.
+        Consecutive operations reuse the same client and its connections. Another client is chosen if that client is
+        still busy, or if `use_fresh_client` is set.
         """
-        if f == "transact":  # A transaction has no key of its own, so the key goes into each step.
+        if f == "transact":  # A transaction is a list of steps [kind, key, value]. Put the given key into every step.
             value = [[kind, key, step_value] for kind, _, step_value in value or [("r", key, None)]]
             if any(kind == "append" for kind, _, _ in value):
                 self._list_keys.add(key)
@@ -188,10 +195,10 @@ class CheckFixture:
         return op_id
 
     def start_without_redirects(self, f: str, key: str, value: Any, *, home: str, seconds: float) -> str:
-        """Starts an update that is not retried at another node after a refusal (`NotDone`).
+        """Starts an update that the client will not retry at another node if the adapter raises `NotDone`.
 
-        If the update then takes effect, the adapter was wrong to raise `NotDone`. With a retry, the effect could also
-        come from the second attempt. In a sharded store, the update goes directly to the node that serves its key.
+        `NotDone` claims that the update had no effect. Without retries, any effect disproves that claim. In a sharded
+        store, the update goes directly to the node that serves its key.
         """
         serving_node = self._serving_node_by_key.get(key)
         return self.start_operation(
@@ -235,11 +242,10 @@ class CheckFixture:
         return [self.await_result(op_id) for op_id in op_ids]
 
     def read_as_witness(self, reads: Sequence[KeyedOperation]) -> list[Any]:
-        """Runs reads through the undisturbed clients of a second node (`witness`), and returns their values.
+        """Reads keys through observer clients whose packets are never dropped, and returns the values.
 
-        Raises `NoResponseError` if a read fails.
-
-        The reads are concurrent. A busy store may reject some of them, so those are repeated one at a time.
+        The reads run concurrently. A read that fails is repeated alone, because a busy store may have rejected it.
+        Raises `NoResponseError` if that read fails again.
         """
         values = []
         for (f, key, value), result in zip(reads, self.run_concurrently(reads, home=self.witness), strict=True):
@@ -249,7 +255,7 @@ class CheckFixture:
         return values
 
     def run_updates_in_order(self, updates: Sequence[KeyedOperation], *, home: str) -> None:
-        """Runs updates one at a time, so that the store is never busy. Raises `NoResponseError` if one fails."""
+        """Runs updates one at a time, to avoid overloading the store. Raises `NoResponseError` if an update fails."""
         for f, key, value in updates:
             self.run_or_raise(f, key, value, home=home)
 
@@ -287,7 +293,7 @@ class CheckFixture:
         return self.cluster.client_processes.call_adapter(node, method, seconds=seconds)
 
     def fetch_start_command(self) -> list[str]:
-        """Returns the command line that starts a node, or [] if the adapter's `command` fails on this second call."""
+        """Asks the adapter for the command line that starts a node. Returns [] if the adapter raises an error."""
         try:
             return list(self.call_adapter(self.home, "command", OPERATION_TIMEOUT_SECONDS))
         except AdapterError:
@@ -300,16 +306,19 @@ class CheckFixture:
         return network if isinstance(network, LossyNetwork) else None
 
     def response_links(self, home: str) -> list[AddressPair]:
-        """Returns the links from all nodes to the clients of `home`, including the one from `home` itself."""
+        """Returns the (source, destination) address pairs for responses from all nodes to one node's clients."""
         return [(node.address, self.cluster.client_addresses[home]) for node in self.cluster.nodes.values()]
 
     def request_links(self, home: str) -> list[AddressPair]:
-        """Returns the links from the clients of `home` to all nodes."""
+        """Returns the (source, destination) address pairs for requests from one node's clients to all nodes."""
         return [(client, node) for node, client in self.response_links(home)]
 
     @contextmanager
     def dropping_responses(self, *homes: str, allowed_responses: int = 0) -> Iterator[LossyNetwork]:
-        """Drops the responses to the clients of these nodes, after the first few. Their requests still arrive."""
+        """Drops the store's responses to the clients of the given nodes during a `with` block.
+
+        The first `allowed_responses` responses still get through. Requests are not affected.
+        """
         assert self.network is not None
         links = [link for home in dict.fromkeys(homes) for link in self.response_links(home)]
         self.network.drop_responses(links, allowed_responses)
@@ -320,7 +329,7 @@ class CheckFixture:
 
     @contextmanager
     def isolating_clients(self, home: str) -> Iterator[None]:
-        """Partitions the clients of `home` from all nodes, in both directions."""
+        """Blocks all traffic between one node's clients and the whole cluster during a `with` block."""
         assert self.network is not None
         links = [*self.response_links(home), *self.request_links(home)]
         self.network.install_partition(links)
@@ -332,7 +341,10 @@ class CheckFixture:
     def count_responses(
         self, f: str, key: str, value: Any = None, *, home: str, use_fresh_client: bool = False
     ) -> dict[str, int]:
-        """Runs an operation, and returns the number of responses from each node. Raises `NoResponseError`."""
+        """Runs an operation, and returns how many response packets each node sent to the client.
+
+        Raises `NoResponseError` if the operation does not succeed.
+        """
         assert self.network is not None
         links = self.response_links(home)
         serving_node = self._serving_node_by_key.get(key)
@@ -349,7 +361,10 @@ class CheckFixture:
         return {node: count for node, link in zip(self.nodes, links, strict=True) if (count := packet_counts.get(link))}
 
     def sends_no_request(self, f: str, value: Any = None, *, key: str | None = None, home: str | None = None) -> bool:
-        """Runs an operation, and returns whether it contacted no node, so that the store cannot explain its result."""
+        """Runs an operation, and returns True if the adapter sent no packet to any node.
+
+        In that case, the operation's result cannot have come from the store.
+        """
         if self.network is None:
             return False
         home = home or self.home

@@ -24,10 +24,13 @@ from splitbrain.harness.adapter_check.update_effect_probes import (
 )
 from splitbrain.harness.adapters.return_values import format_value
 
-# These client timeouts are tried in order, until one leaves enough time to observe and undo the updates.
+# A test with dropped responses starts with the shortest of these client timeouts. It is repeated with the next one if
+# the clients timed out before the check could observe and undo their updates.
 LOST_RESPONSE_TIMEOUTS_SECONDS = (1.0, 2.0, 4.0)
-HIDDEN_RETRY_WAIT_SECONDS = 1.0  # A retry inside the adapter or its library takes effect within this time.
-RETRY_EXHAUSTION_SECONDS = 3.0  # An isolated client uses up its retries within this time.
+# The check waits this long to see whether the adapter or its client library silently retries an update.
+HIDDEN_RETRY_WAIT_SECONDS = 1.0
+# The check keeps a client partitioned for this long, so that its library gives up retrying.
+RETRY_EXHAUSTION_SECONDS = 3.0
 RETRANSMISSION_SECONDS = 2.0  # TCP delivers a blocked request within this time after the partition has healed.
 ISOLATED_TIMEOUT_SECONDS = 0.7
 # On a single node, no second client can watch the updates, so the check waits this long for them to take effect.
@@ -47,7 +50,7 @@ USE_NODE_HOST_ADVICE = (
 
 
 class UpdateBatch(NamedTuple):
-    """Updates that are sent together, and that lose their responses at the same point."""
+    """Updates that the check sends concurrently, and the number of responses to let through before dropping."""
 
     probe_names: Collection[str]
     """The probes in this batch. An empty collection stands for all probes."""
@@ -56,7 +59,7 @@ class UpdateBatch(NamedTuple):
 
 
 class LostResponseRun(NamedTuple):
-    """The observations from sending one batch while its responses were dropped."""
+    """What the check observed when it sent a group of updates and dropped the store's responses."""
 
     updates: list[PreparedUpdate]
     results: list[ClientResult]
@@ -66,22 +69,27 @@ class LostResponseRun(NamedTuple):
     """Whether the witness undid those updates while their clients were still waiting."""
 
     def effect_count_without_retry(self, update: PreparedUpdate) -> int:
-        """Returns how many effects should be visible if the update ran exactly once: 0 if it was undone, or else 1."""
+        """Returns how often a reader should see the update's effect if the adapter did not retry the update.
+
+        The count is 0 if the check has undone the update, and 1 otherwise.
+        """
         return 0 if update in self.witnessed and update.probe.undo else 1
 
 
 def check_lost_responses(fixture: CheckFixture, collector: FindingCollector, *, reset_connections: bool) -> None:
-    """Lets updates take effect and drops their responses. The connections then stay silent, or are reset.
+    """Checks what the adapter reports when an update takes effect but the network drops its response.
 
-    An operation with several round trips, such as a read and then a write, has no effect if it loses its first
-    response. Such an operation is tried again, and then loses only its last response.
+    With `reset_connections`, the client then gets a TCP reset. Otherwise, the client times out.
+
+    Some operations need several round trips, such as a read and then a write. They have no effect if their first
+    response is dropped. The check repeats these operations, and drops only their last response.
     """
     all_updates = UpdateBatch((), allowed_responses=0)
     unwitnessed_names = _check_batches(fixture, collector, [all_updates], reset_connections=reset_connections)
     if not unwitnessed_names:
         return
     updates = set_up_keys_for_test_updates(fixture, collector, unwitnessed_names)
-    # The reset has also broken idle connections to other nodes, and each of those would fail once.
+    # Reconnect first. A TCP reset above also breaks the clients' idle connections, which would fail on their next use.
     warm_up_connections(fixture, len(updates), fixture.home)
     batches = []
     for update in updates:
@@ -94,10 +102,10 @@ def check_lost_responses(fixture: CheckFixture, collector: FindingCollector, *, 
 def _check_batches(
     fixture: CheckFixture, collector: FindingCollector, batches: list[UpdateBatch], *, reset_connections: bool
 ) -> set[str]:
-    """Sends each batch of updates while its responses are dropped, and checks what the adapter reports.
+    """Sends batches of updates, drops their responses, and checks the outcomes that the adapter reports.
 
-    A batch is repeated with a longer timeout if the observing client (the witness) was too slow. Returns the names of
-    the updates whose effect that client did not see while the responses were dropped.
+    A second client watches for the effect of each update. If that client is too slow, the batch is repeated with a
+    longer timeout. Returns the names of the updates whose effect was not seen while responses were dropped.
     """
     unwitnessed_names: set[str] = set()
     for timeout_seconds in LOST_RESPONSE_TIMEOUTS_SECONDS:
@@ -127,9 +135,9 @@ def _evaluate_run(
     *,
     reset_connections: bool,
 ) -> bool:
-    """Compares the outcome that the adapter reported for each update with the update's real effect.
+    """Compares each update's reported outcome with its real effect, and records a finding if they disagree.
 
-    Returns whether the observing client (the witness) saw and undid the updates in time.
+    Returns False if the test must be repeated, because the observing client was too slow to undo the updates.
     """
     was_witness_in_time = run.was_undone_in_time
     repeated_names = []
@@ -138,12 +146,12 @@ def _evaluate_run(
     ):
         was_witnessed = update in run.witnessed
         can_be_undone = update.probe.undo is not None
-        # An effect may vanish: a queue takes back an element whose delivery was never acknowledged.
-        # So an effect counts only if it is still visible, or if the check itself has undone it.
+        # An update counts as applied if its effect is still visible, or if this check has undone the effect. Seeing the
+        # effect once is not enough: a queue may put a delivered element back if the client never acknowledges it.
         took_effect = count > 0 or (was_witnessed and can_be_undone)
-        # The adapter may rightly report a success in two cases.
+        # Although responses were dropped, the adapter may correctly report a success in two cases:
         # 1. The first request had no effect, and the adapter's library retried it after the connection was reset.
-        # 2. Some responses were let through, and one of them confirmed the update.
+        # 2. The check let some responses through, and one of them confirmed the update.
         may_have_got_response = (reset_connections and not was_witnessed) or batch.allowed_responses > 0
         if took_effect and result.is_not_done:
             problem = (
@@ -173,7 +181,10 @@ def _send_and_drop_responses(
     reset_connections: bool,
     block_retries: bool = False,
 ) -> LostResponseRun:
-    """Sends a batch while its responses are dropped. `block_retries` isolates the clients after their first request."""
+    """Sends a batch of updates, drops the store's responses, and returns what was observed.
+
+    With `block_retries`, the clients are then partitioned from the cluster, so that no retry can reach the store.
+    """
     updates = set_up_keys_for_test_updates(fixture, collector, batch.probe_names)
     warm_up_connections(fixture, len(updates), fixture.home)
     with fixture.dropping_responses(fixture.home, allowed_responses=batch.allowed_responses) as network:
@@ -197,9 +208,10 @@ def _send_and_drop_responses(
 def _witness_and_undo_updates(
     fixture: CheckFixture, updates: Sequence[PreparedUpdate], deadline: float
 ) -> tuple[list[PreparedUpdate], bool]:
-    """Undoes each update as soon as it takes effect, so that a second execution becomes visible.
+    """Watches the updates from a second client, and undoes each one as soon as it takes effect.
 
-    Returns the updates that took effect, and whether all of them were undone before the deadline.
+    If an undone effect reappears later, the update was executed twice. Returns the updates that took effect, and
+    whether all of them were undone before the deadline.
     """
     if not fixture.has_witness:
         fixture.poll_cluster(UNWITNESSED_WAIT_SECONDS)
@@ -223,7 +235,8 @@ def _witness_and_undo_updates(
 def _report_repeated_updates(fixture: CheckFixture, collector: FindingCollector, batch: UpdateBatch) -> None:
     """Reports updates that took effect twice, which usually means that the adapter retries them.
 
-    The updates are sent again while the network blocks retries. If they still repeat, the store may be the cause.
+    To find the cause, the updates are sent again while the network blocks all retries. If an update still takes effect
+    twice, the store itself may apply it twice.
     """
     timeout_seconds = LOST_RESPONSE_TIMEOUTS_SECONDS[0]
     run = _send_and_drop_responses(
@@ -257,7 +270,8 @@ def check_late_responses(fixture: CheckFixture, collector: FindingCollector) -> 
         with fixture.dropping_responses(fixture.home):
             timed_out = [(read, keys[0], None), (update, keys[1], 5)]
             fixture.run_concurrently(timed_out, home=fixture.home, seconds=ISOLATED_TIMEOUT_SECONDS)
-        # The same two clients now read other keys, while TCP delivers the late responses.
+        # The two clients that timed out now read other keys. Meanwhile, TCP delivers the responses to their old
+        # requests, which they must not mistake for the new responses.
         next_reads = [(read, key, None) for key in keys[2:]]
         deadline = fixture.now_seconds() + CLIENT_RECOVERY_SECONDS
         results = fixture.run_concurrently(next_reads, home=fixture.home)
@@ -271,9 +285,9 @@ def check_late_responses(fixture: CheckFixture, collector: FindingCollector) -> 
 def _report_read_after_timeout(
     fixture: CheckFixture, collector: FindingCollector, read: str, key: str, result: ClientResult, expected: Any
 ) -> None:
-    """Reports a read that failed or returned a wrong value after the same client had timed out.
+    """Reports a client that did not recover from a timeout: its next read failed or returned a wrong value.
 
-    The store may be the cause if a client that lost no response gets a wrong result too.
+    A second client repeats the read. If that read goes wrong too, the store may be the cause instead of the adapter.
     """
     witness_read = fixture.start_operation(read, key, home=fixture.witness, preferred_node=fixture.home)
     witness_result = fixture.await_result(witness_read)
@@ -291,14 +305,18 @@ def _report_read_after_timeout(
 
 
 def check_isolated_clients(fixture: CheckFixture, collector: FindingCollector) -> None:
-    """Checks that isolated clients report no success, and no `NotDone` for a request that may still arrive."""
+    """Checks what the adapter reports while its clients are partitioned from all nodes.
+
+    No operation may succeed. The adapter also must not raise `NotDone` ("no effect") for a request that TCP may still
+    deliver after the partition.
+    """
     updates = set_up_keys_for_test_updates(fixture, collector)
     pairs = collector.pairs_without_findings(fixture.read_update_pairs)
     registers_and_lists = [(read, update, fixture.new_key()) for read, update in pairs]
     reads = [(read, key, None) for read, _, key in registers_and_lists]
     fixture.run_updates_in_order([(update, key, 1) for _, update, key in registers_and_lists], home=fixture.witness)
     warm_up_connections(fixture, len(updates) + len(reads), fixture.home)
-    # The same clients repeat these reads below, which exposes an adapter that caches.
+    # Read each key once before the partition. An adapter that caches will return these values during the partition.
     fixture.run_concurrently(reads, home=fixture.home)
     operations = [*reads, *(update.operation for update in updates)]
     with fixture.isolating_clients(fixture.home):
@@ -321,14 +339,18 @@ def check_isolated_clients(fixture: CheckFixture, collector: FindingCollector) -
     refused = [update for update, result in zip(updates, update_results, strict=True) if result.is_not_done]
     _check_refused_updates_never_arrive(fixture, collector, refused)
     if fixture.has_methods("increase"):
-        # The store may have one counter for all keys, so a late increase could disturb the next check.
+        # Wait until TCP has delivered any blocked counter increment. Some stores share one counter among all keys, so a
+        # late increment could disturb the next check.
         fixture.poll_cluster(RETRANSMISSION_SECONDS)
 
 
 def _report_isolated_read(collector: FindingCollector, read: str, value: Any) -> None:
-    """Reports a read that succeeded without access to any node. Its value shows where the result came from."""
+    """Reports a read that succeeded although its client was partitioned from all nodes.
+
+    The returned value tells whether the adapter bypassed the partition, cached an old value, or hid an error.
+    """
     problem = f"returns {format_value(value)} although its client was cut off from every node"
-    # Another client wrote 2 during the partition, so this client has bypassed the partition.
+    # The value 2 was written only after the partition began. A client that reads 2 must have bypassed the partition.
     if value in (2, [1, 2]):
         collector.add_finding(read, problem, USE_NODE_HOST_ADVICE)
     elif value in (1, [1]):
@@ -340,7 +362,10 @@ def _report_isolated_read(collector: FindingCollector, read: str, value: Any) ->
 def _check_refused_updates_never_arrive(
     fixture: CheckFixture, collector: FindingCollector, refused: list[PreparedUpdate]
 ) -> None:
-    """Reports a `NotDone` update that takes effect when TCP retransmits it after the partition."""
+    """Reports updates that take effect after a partition heals, although the adapter claimed they had no effect.
+
+    This happens when TCP retransmits a request that the partition had blocked.
+    """
     deadline = fixture.now_seconds() + RETRANSMISSION_SECONDS
     while refused and fixture.now_seconds() < deadline:
         for update, count in zip(refused, count_times_updates_applied(fixture, refused), strict=True):

@@ -35,7 +35,10 @@ def check_maintenance_actions(fixture: CheckFixture, collector: FindingCollector
 
 
 def _write_sample_data(fixture: CheckFixture) -> list[tuple[str, str, object]]:
-    """Writes a register and a list, as far as the adapter can. Returns the read method, key and value of each."""
+    """Writes one register and one list, if the adapter supports them.
+
+    Returns (name of the read method, key, expected value) for each.
+    """
     samples = []
     for read, update in fixture.read_update_pairs:
         key, value = fixture.new_key(), fixture.new_value()
@@ -45,7 +48,7 @@ def _write_sample_data(fixture: CheckFixture) -> list[tuple[str, str, object]]:
 
 
 def _check_action_completes(fixture: CheckFixture, collector: FindingCollector, action: str) -> None:
-    """Calls a maintenance action on one node after the other, until it completes."""
+    """Checks that a maintenance action, such as a compaction, completes on at least one node."""
     last_error = None
     for node in fixture.nodes:
         try:
@@ -76,9 +79,9 @@ def _read_after_recovery(fixture: CheckFixture, read: str, key: str, expected: o
 
 
 def check_local_state_has_written_keys(fixture: CheckFixture, collector: FindingCollector) -> None:
-    """Checks that the `local_state` of every node eventually has the keys that were written.
+    """Checks that the adapter's `local_state` method eventually returns the written keys for every node.
 
-    A problem is only a note, because an older adapter may have a method of this name that serves another purpose.
+    A failure produces only a note, because an older adapter may use the name `local_state` for something else.
     """
     keys = {key for _, key, _ in _write_sample_data(fixture)}
     operator = fixture.cluster.context.admin

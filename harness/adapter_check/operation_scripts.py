@@ -20,9 +20,10 @@ from splitbrain.harness.adapter_check.update_effect_probes import EXPECTED_REFUS
 from splitbrain.harness.adapters.client_threads import READ_OPERATIONS, RECEIVE
 from splitbrain.harness.adapters.return_values import ACCOUNTS, OPENING_BALANCE, format_value
 
-# A work queue must redeliver an unacknowledged element within this time, as docs/workloads.md says.
+# A work queue must redeliver an unacknowledged message within this time (see docs/workloads.md).
 REDELIVERY_TIMEOUT_SECONDS = 20.0
-# The next three constants are placeholders in the scripts. Their text is also printed in messages to the user.
+# The next three constants stand for a value or an expected result in the test sequences below. Error messages print
+# their text.
 ANY_SUCCESS = "anything"
 REFUSAL = "NotDone or False"
 WITHOUT_ACK = "without acknowledgement"
@@ -35,9 +36,9 @@ Script = tuple[tuple[str, Any, Any], ...]
 
 
 def _expect_superset_of(*elements: int) -> ResultPredicate:
-    """Returns a predicate that accepts any result that contains these elements.
+    """Returns a predicate that tests whether a set that was read contains at least these elements.
 
-    Additional elements are allowed, because a store may have only one set for all keys.
+    Extra elements are allowed, because some stores keep the elements of all keys in a single set.
     """
     return lambda result, _earlier: set(elements) <= set(result or ())
 
@@ -180,9 +181,10 @@ def _run_script(fixture: CheckFixture, collector: FindingCollector, script: Scri
 def _run_script_step(
     fixture: CheckFixture, f: str, key: str, value: Any, expected: Any, earlier_results: list[Any]
 ) -> Any:
-    """Runs one operation, and returns its result, or REFUSAL if the store refused it as expected.
+    """Runs one operation of a test sequence, and returns its result.
 
-    A read with an unexpected result is repeated for a while, because the result may only be stale.
+    Returns REFUSAL if the store was expected to refuse the operation and did. A read with an unexpected result is
+    repeated for a while, because the result may only be stale.
     """
     timeout_seconds = EXPECTED_REFUSAL_TIMEOUT_SECONDS if expected == REFUSAL else OPERATION_TIMEOUT_SECONDS
     result = fixture.run_operation(f, key, value, seconds=timeout_seconds)

@@ -25,7 +25,8 @@ ELECTION_TIMEOUT_SECONDS = 10.0
 RECOVERY_TIMEOUT_SECONDS = 15.0  # The cluster must serve reads this soon after a restart or a partition.
 STORE_TIMEOUT_SECONDS = 8.0  # A store reports its own timeout within this time; etcd takes seven seconds.
 REQUEST_ARRIVAL_SECONDS = 0.3
-LATE_EFFECT_SECONDS = 2.0  # A recovered store has this long to complete a request that it got during the partition.
+# After the store recovers from a partition, the check watches this long for refused updates that still take effect.
+LATE_EFFECT_SECONDS = 2.0
 OUTAGE_POLL_SECONDS = 0.2
 # After a response with one of these HTTP statuses, the operation may still take effect.
 INDETERMINATE_HTTP_STATUSES = frozenset({408, 500, 502, 504})
@@ -104,7 +105,10 @@ def _poll_leaders(fixture: CheckFixture) -> tuple[list[str], list[str]]:
 
 
 def check_refusals_during_partition(fixture: CheckFixture, collector: FindingCollector) -> None:
-    """Checks that an update never takes effect after the adapter has turned the store's error into `NotDone`."""
+    """Checks that the adapter does not report a definite failure (`NotDone`) for updates that later take effect.
+
+    The updates are sent while the nodes are partitioned from each other, so that the store responds with errors.
+    """
     refused = [(update, result) for update, result in _send_during_partition(fixture, collector) if result.is_not_done]
     deadline = fixture.now_seconds() + fixture.scale_timeout(RECOVERY_TIMEOUT_SECONDS)
     has_recovered = False
@@ -133,10 +137,10 @@ def check_refusals_during_partition(fixture: CheckFixture, collector: FindingCol
 def _send_during_partition(
     fixture: CheckFixture, collector: FindingCollector
 ) -> list[tuple[PreparedUpdate, ClientResult]]:
-    """Sends every update from every node's clients while no node can reach another, and returns the results.
+    """Partitions all nodes from each other, sends test updates through each node's clients, and returns the results.
 
-    The store responds with its own errors. Clients receive those, but cannot send a second request. So any effect
-    comes from the first attempt.
+    After the first requests have arrived, further requests are blocked, but responses still get through. So any effect
+    of an update comes from its first attempt, not from a retry.
     """
     network = fixture.network
     assert network is not None
@@ -155,7 +159,7 @@ def _send_during_partition(
         network.install_partition(request_links)
         blocked_links += request_links
         results = [fixture.await_result(op_id) for op_id in op_ids]
-        # The reset keeps TCP from delivering a blocked retry once the partition has healed.
+        # Reset the connections. Otherwise, TCP would deliver the clients' blocked retries once the partition heals.
         network.reset_connections([link for home in fixture.nodes for link in fixture.response_links(home)])
     finally:
         network.heal_partition(blocked_links)

@@ -30,7 +30,7 @@ from splitbrain.harness.util.files import write_atomically
 
 
 class CacheScope(Enum):
-    """Says which later runs may reuse a cached result of the adapter check, from the fewest to the most."""
+    """Says which later runs may reuse a cached result of the adapter check. The narrowest scope is listed first."""
 
     THESE_SETTINGS = auto()
     THIS_NODE_COUNT = auto()
@@ -38,7 +38,7 @@ class CacheScope(Enum):
 
 
 class CacheEntry(msgspec.Struct, frozen=True):
-    """A cached result of the adapter check. Results that show a wrong adapter are never cached."""
+    """A cached result of the adapter check. A result is cached only if the adapter passed, possibly with warnings."""
 
     result: AdapterCheckResult = msgspec.field(name="trial")
     program_digests: dict[str, str] = msgspec.field(name="programs")
@@ -100,7 +100,7 @@ def _covers_all_revisions(adapter: PreparedAdapter, scope: CacheScope) -> bool:
 
 
 def _add_settings_to_warnings(result: AdapterCheckResult, settings: tuple[str, ...]) -> AdapterCheckResult:
-    """Appends the `--set` options of the cached check to its warnings, if this run uses different options."""
+    """Adds "(seen with --set ...)" to cached warnings, if they were found with other settings than this run uses."""
     if set(result.settings) == set(settings):
         return result
     origin = " ".join(f"--set {setting}" for setting in result.settings) or "the default settings"
@@ -112,7 +112,10 @@ def _add_settings_to_warnings(result: AdapterCheckResult, settings: tuple[str, .
 
 
 def _cache_file_path(adapter: PreparedAdapter, node_count: int, scope: CacheScope) -> Path:
-    """Returns a path whose name is a hash of everything that the result depends on, except the store's programs."""
+    """Returns the path of the file that caches the result of checking this adapter.
+
+    The file name is a hash of the check's inputs. The store's executables are not part of this hash.
+    """
     choice = adapter.choice
     key = [scope.name, adapter.digest, adapter.capabilities.name, choice.libraries]
     key += [_hash_file(file) for file in sorted(Path(__file__).parent.glob("*.py"))]
@@ -140,7 +143,7 @@ def _read_cache_entry(path: Path) -> AdapterCheckResult | None:
 
 
 def _find_programs_in_command(command: Iterable[str]) -> list[Path]:
-    """Returns the files that a command line names, including those inside a shell command."""
+    """Returns the existing files whose names appear in a command line, also inside a quoted shell command."""
     tokens = {token.strip("'\"") for word in command for token in word.split()}
     paths = {Path(shutil.which(token) or token) for token in tokens}
     return sorted(path for path in paths if path.is_file())

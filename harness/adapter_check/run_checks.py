@@ -37,7 +37,8 @@ from splitbrain.workloads.catalog import WORKLOADS
 
 # `splitbrain try` checks an adapter on this many nodes. Before a run, the check uses the run's number of nodes.
 DEFAULT_NODE_COUNT = 3
-MIN_STEP_ATTEMPTS = 3  # A step without responses is repeated, because the leader may change on a busy machine.
+# A check step that gets no response is tried at least this often, because a busy machine can cause a leader change.
+MIN_STEP_ATTEMPTS = 3
 FIRST_ELECTION_SECONDS = 10.0
 STEP_RETRY_INTERVAL_SECONDS = 0.3
 # A problem is reported only if it occurs in two rounds, because a correct adapter may fail once on a busy machine.
@@ -53,7 +54,7 @@ CheckFunction = Callable[[CheckFixture, FindingCollector], None]
 
 
 class ClusterOpener(Protocol):
-    """Starts a cluster of real nodes. If that fails, it cleans up and raises `ClusterError`."""
+    """A function that starts a cluster of real nodes. On failure, it cleans up and raises `ClusterError`."""
 
     def __call__(
         self,
@@ -175,7 +176,7 @@ class AdapterCheckResult(msgspec.Struct, frozen=True):
 
     @property
     def metadata(self) -> dict[str, Any]:
-        """The summary that run.json keeps."""
+        """A summary of the adapter check, to be saved in the run's metadata file (run.json)."""
         return {
             "checks": len(self.steps_run),
             "notes": self.notes,
@@ -187,7 +188,7 @@ class AdapterCheckResult(msgspec.Struct, frozen=True):
 
 
 class ClusterCheckResult(msgspec.Struct):
-    """The result of some steps on one cluster, in one round."""
+    """The findings from running a list of check steps once on one cluster, and the steps that must be repeated."""
 
     collector: FindingCollector
     steps_run: list[str] = []
@@ -211,7 +212,8 @@ def run_adapter_check(
     start_cluster = partial(open_cluster, node_ids=node_ids, workers=CLIENTS_PER_NODE * node_count, say=print_message)
     pending_steps = [step for step in steps if node_count >= step.min_nodes]
     all_results: list[ClusterCheckResult] = []
-    # Both dicts are keyed by method. A finding is confirmed when a later round has a finding for the same method.
+    # Both dicts map the name of an adapter method to a problem with that method. A problem moves from `seen` to
+    # `confirmed` when a later round of checks finds fault with the same method.
     seen: dict[str, AdapterFinding] = {}
     confirmed: dict[str, AdapterFinding] = {}
     is_complete = False
@@ -220,7 +222,8 @@ def run_adapter_check(
         for round_number in range(MAX_ROUNDS):
             results = _run_round(adapter, start_cluster, print_message, pending_steps, Path(folder, str(round_number)))
             all_results += results
-            # Each round uses two clusters. If both report the same method, the one without kills and partitions wins.
+            # Each round runs on two clusters: one with faults, and one without. If both find a problem in the same
+            # method, keep the finding from the cluster without faults.
             current = {finding.method: finding for result in results[::-1] for finding in result.collector.findings}
             confirmed |= {method: finding for method, finding in current.items() if method in seen}
             seen |= current
@@ -310,7 +313,7 @@ def _run_on_new_cluster(
 
 
 def _save_logs(folder: Path, adapter: PreparedAdapter) -> str:
-    """Copies the small files of nodes and clients into the cache, where they outlive the check. Returns the copy."""
+    """Copies the logs and other small files of the test clusters into the cache folder, and returns the copy's path."""
     target = cache_folder() / "trials" / f"{adapter.capabilities.name}-{adapter.digest}"
     shutil.rmtree(target, ignore_errors=True)
 
@@ -357,7 +360,8 @@ def _run_steps(
             collector.notes.append(f"{step.description} could not be tried: {error}")
         if len(collector.findings) > earlier_finding_count:
             result.steps_to_repeat.append(step)
-        if not step.is_disruptive:  # The cluster has a leader now. Only a disruptive step forces another election.
+        # After a step without kills or partitions, a leader exists. So the next step need not wait for an election.
+        if not step.is_disruptive:
             election_seconds = 0.0
     result.is_complete = True
     return result
@@ -366,14 +370,17 @@ def _run_steps(
 def _is_step_applicable(fixture: CheckFixture, step: CheckStep, election_seconds: float) -> bool:
     if not fixture.has_methods(*step.required_methods) or (step.needs_network_control and not fixture.network):
         return False
-    # `applies_to` may send operations, to learn which transactions the store supports.
+    # Retry `applies_to`, because it may send operations to the store to learn which transactions are supported.
     return bool(_retry_until_responsive(partial(step.applies_to, fixture), fixture, election_seconds))
 
 
 def _record_aborted_step(
     fixture: CheckFixture, collector: FindingCollector, error: NoResponseError | ClusterError
 ) -> None:
-    """Turns the error that has ended a step into a finding, or into a warning if the store may be its cause."""
+    """Records the error that aborted a check step as a problem of the adapter.
+
+    The problem is only a warning if the store may have caused the error.
+    """
     if isinstance(error, NoResponseError):
         is_adapter_bug = ADAPTER_BUG_ERRORS.match(str(error)) or fixture.sends_no_request(error.method, error.value)
         store_explanation = None if is_adapter_bug else "the store does not respond"
@@ -389,7 +396,10 @@ def _record_aborted_step(
 
 
 def _retry_until_responsive(action: Callable[[], object], fixture: CheckFixture, election_seconds: float) -> object:
-    """Repeats an action that raises `NoResponseError`, for at least `election_seconds` and MIN_STEP_ATTEMPTS times."""
+    """Calls `action` until it no longer raises `NoResponseError`, and returns its result.
+
+    Gives up once `election_seconds` have passed and at least MIN_STEP_ATTEMPTS attempts have failed.
+    """
     deadline = fixture.now_seconds() + election_seconds
     attempt_count = 0
     while True:

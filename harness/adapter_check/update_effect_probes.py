@@ -21,7 +21,8 @@ from splitbrain.harness.adapters.return_values import ACCOUNTS, OPENING_BALANCE
 MAX_QUEUE_LENGTH = 10  # The limit ends the draining of a broken queue that never becomes empty.
 MAX_WARM_UP_ROUNDS = 5
 MAX_SETUP_STEPS = 2
-# Operations that are expected to be refused get a short timeout, because clients may retry until it expires.
+# When a check expects the store to refuse an operation, it uses this short timeout. The client may keep retrying a
+# refused operation until the timeout expires.
 EXPECTED_REFUSAL_TIMEOUT_SECONDS = 1.0
 PUT_FOR_TAKE = {"dequeue": "enqueue", "pop": "push"}
 RELEASE_FOR_ACQUIRE = {"acquire": "release", "acquire-again": "release-again", "acquire-fenced": "release-fenced"}
@@ -30,7 +31,7 @@ FunctionAndValue = tuple[str, Any]
 
 
 class UpdateProbe(msgspec.Struct, frozen=True):
-    """An update, together with the way to observe its effect."""
+    """Defines a test update, such as an append, and the read that shows how often the update took effect."""
 
     f: str
     value: Any
@@ -47,7 +48,7 @@ class UpdateProbe(msgspec.Struct, frozen=True):
 
     @property
     def name(self) -> str:
-        """The operation's name. For a transaction it includes the step, as in "transact append", to stay unique."""
+        """A unique name for this test update: the operation, plus the step for a transaction ("transact append")."""
         return f"{self.f} {self.value[0][0]}" if self.f == "transact" else self.f
 
     @property
@@ -59,7 +60,7 @@ class UpdateProbe(msgspec.Struct, frozen=True):
 
 
 class PreparedUpdate(msgspec.Struct, frozen=True):
-    """A test update, together with a key whose value has been set up for that update."""
+    """A test update that is ready to be sent: its key already holds the value that the update requires."""
 
     probe: UpdateProbe
     key: str
@@ -72,9 +73,9 @@ class PreparedUpdate(msgspec.Struct, frozen=True):
 
 
 def list_update_probes(marker: int) -> Iterator[UpdateProbe]:
-    """Yields a test update for each kind of update operation.
+    """Yields one test update for each kind of update: write, compare-and-set, append, and so on.
 
-    `marker` is the value to write, which nothing else may write. If it is 0, the update of a counter adds nothing.
+    `marker` is the unique value that the updates write. With a `marker` of 0, the counter update adds nothing.
     """
 
     def count_markers(result: Any) -> int:
@@ -116,13 +117,13 @@ def list_update_probes(marker: int) -> Iterator[UpdateProbe]:
         yield UpdateProbe(
             release, holder, acquire, lambda is_held: not is_held, ((acquire, holder),), reader_value=rival
         )
-    # Only the client that acquired a lock with a fencing token can release it, so this update has no `undo`.
-    # For the same reason, the release has no test update: no other client can set it up.
+    # A lock with a fencing token can be released only by the client that acquired it. So the observing client cannot
+    # undo this acquisition. Nor can it acquire the lock for another client, so the release is not tested.
     yield UpdateProbe("acquire-fenced", None, "acquire-fenced", int)
 
 
 def find_probe_without_setup(fixture: CheckFixture) -> UpdateProbe | None:
-    """Returns a test update that the adapter supports and that works on a new key, or None if there is none."""
+    """Returns an update that the adapter supports and that needs no existing value, such as a write, or else None."""
     return next((probe for probe in list_update_probes(0) if not probe.setup and _is_supported(fixture, probe)), None)
 
 
@@ -147,9 +148,10 @@ def warm_up_connections(fixture: CheckFixture, client_count: int, home: str) -> 
 def set_up_keys_for_test_updates(
     fixture: CheckFixture, collector: FindingCollector, names: Collection[str] = ()
 ) -> list[PreparedUpdate]:
-    """Sets up a key for each test update that the adapter supports, or only for the updates in `names`.
+    """Creates a key for each test update, and writes the value that the update requires, such as a queue element.
 
-    Updates are left out if they need an adapter method that is already known to be wrong. Raises `NoResponseError`.
+    If `names` is given, only those updates are included. Skips updates whose adapter methods are missing or already
+    known to be wrong. Raises `NoResponseError` if a setup operation fails.
     """
     updates = [
         PreparedUpdate(probe, fixture.new_key())
@@ -170,9 +172,10 @@ def set_up_keys_for_test_updates(
 
 
 def count_times_updates_applied(fixture: CheckFixture, updates: Sequence[PreparedUpdate]) -> list[int]:
-    """Returns how often each update took effect, as an undisturbed client reads it. Leaves the data as it was.
+    """Returns how many times each update has taken effect, by reading its key through a client without faults.
 
-    Raises `NoResponseError` if that client cannot read.
+    Queues and locks can be read only by changing them, so they are restored afterwards. Raises `NoResponseError` if a
+    read fails.
     """
     readable = [update for update in updates if update.probe.reader not in {*PUT_FOR_TAKE, *RELEASE_FOR_ACQUIRE}]
     values = fixture.read_as_witness(

@@ -35,7 +35,7 @@ class CallThreads:
         threading.Thread(target=self._run_and_track_call, args=(call,), daemon=True).start()
 
     def run_in_reused_thread(self, call: PendingCall) -> None:
-        """Runs a call in an idle thread if there is one, which also reuses that thread's HTTP connections."""
+        """Runs a call in an idle thread, or starts a new thread. Reusing a thread also reuses its HTTP connections."""
         with self._lock:
             if self._idle_inboxes:
                 self._idle_inboxes.pop().put(call)
@@ -76,5 +76,5 @@ class CallThreads:
                     if inbox in self._idle_inboxes:
                         self._idle_inboxes.remove(inbox)
                         return
-                # Another thread has picked this idle thread just after the timeout, so a call is about to arrive.
+                # The wait timed out, but a caller has just taken this thread off the idle list. Wait for that call.
                 call = inbox.get()

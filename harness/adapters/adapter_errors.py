@@ -26,7 +26,7 @@ PROGRAMMING_ERRORS = (
     ZeroDivisionError,
 )
 PERSISTENT_COUNT = 5
-# After more than this many successes in a row, a call's earlier programming errors are forgotten.
+# An adapter method's error count is reset once the method succeeds more than this many times in a row.
 MAX_SUCCESSES_BETWEEN = 10
 PROGRAMMING_ERROR_ADVICE = (
     "Fix the adapter; if an error response of the store causes this, raise OSError for that response"
@@ -38,7 +38,8 @@ def is_programming_error(error: BaseException) -> bool:
     if isinstance(error, OSError):
         return False
     if isinstance(error, ValueError):
-        # `int("")` is a bug, but `raise ValueError(response)` is an ordinary way to pass on the store's error.
+        # A ValueError from a built-in, such as `int("")`, is a bug in the adapter. An explicit `raise ValueError(...)`
+        # is not: adapters use it to pass on the store's errors.
         return not _comes_from_raise_statement(error)
     return isinstance(error, PROGRAMMING_ERRORS)
 
@@ -56,10 +57,10 @@ class PersistentErrorDetector:
     """Detects that an adapter method keeps raising programming errors, as opposed to raising one now and then."""
 
     def __init__(self, duration_ns: int) -> None:
-        """Creates a detector that reports a method after `PERSISTENT_COUNT` errors over at least `duration_ns`."""
+        """Creates a detector that reports a method after `PERSISTENT_COUNT` errors spread over `duration_ns`."""
         self._duration_ns = duration_ns
         self._first_ns_and_error_count: dict[Hashable, tuple[int, int]] = {}
-        # A call that has never succeeded has no entry in this dict.
+        # This dict counts each call's successes since its last error. Calls that have never succeeded are absent.
         self._successes_since_error: dict[Hashable, int] = {}
 
     def record_success(self, call: Hashable) -> None:
@@ -68,10 +69,10 @@ class PersistentErrorDetector:
             self._first_ns_and_error_count.pop(call, None)
 
     def record_error(self, call: Hashable, now_ns: int, *, healthy: bool = False) -> bool:
-        """Records a programming error and returns whether the errors of this call persist.
+        """Records a programming error in an adapter call. Returns True if that call has now failed often and for long.
 
-        If the call has worked before, its errors count only while the cluster is `healthy`: under faults, a broken
-        response is the more probable cause.
+        If the call has succeeded before, errors during faults (`healthy` is False) are ignored. A malformed response
+        from the store is then the more likely cause.
         """
         if call in self._successes_since_error:
             if not healthy:

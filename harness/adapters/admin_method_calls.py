@@ -39,7 +39,7 @@ class OperatorCalls:
         self._maintenance_actions: Collection[str] = ()
 
     def make_operator(self, nodes: Sequence[str], capabilities: AdapterCapabilities) -> ClusterOperator:
-        """Returns an operator that reaches the adapter through these calls."""
+        """Returns a `ClusterOperator` that calls the adapter's administrative methods through this object."""
         self._maintenance_actions = capabilities.maintenance
         return ClusterOperator(
             nodes,
@@ -69,11 +69,13 @@ class OperatorCalls:
             self._latest_errors.pop((method, node), None)
             self._error_detector.record_success((method, node))
         if result is None and method in self._maintenance_actions:
-            return True  # A maintenance action need not return a value, but the operator takes None for a failure.
+            # A maintenance action may return None on success. Return True instead, because our callers treat None as a
+            # failure.
+            return True
         return result
 
     def recent_errors(self, methods: Collection[str]) -> list[str]:
-        """Returns one error for each of the methods whose latest call failed at some node."""
+        """Returns an error message for each of `methods` that failed the last time it was called on some node."""
         with self._lock:
             return list(
                 {method: error for (method, _), error in self._latest_errors.items() if method in methods}.values()

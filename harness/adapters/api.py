@@ -70,7 +70,7 @@ class CasMismatch(NotDone):
 
 @dataclass(frozen=True)
 class Node:
-    """Describes one node to an adapter method: its address, its data folder, and details of the current call."""
+    """The argument that adapter methods get for a node: its name, address, data folder, and the call's timeout."""
 
     name: str
     """The node's name: n1, n2, ..."""
@@ -180,7 +180,8 @@ class System:
     result of `prepare`, and metadata of the run: `cluster` (local or docker), `run` (a unique id), `seed` and
     `node_count`. `node_count` is missing while a campaign only inspects the adapter."""
 
-    # The next four attributes have no defaults, since an older adapter may use the same names for something else.
+    # The next four attributes are optional and have no default value here. Adapters that were written before these
+    # attributes existed may use the same names for something else.
     varied: Mapping[str, Sequence[Any]]
     """Settings whose values a chaos run picks at random: {"snapshot_count": (10, 100, 10_000)}."""
     maintenance: Sequence[str]
@@ -194,7 +195,7 @@ class System:
         super().__init_subclass__(**kwargs)
         alias_renamed_members(cls)
 
-    # mypy would accept an assignment to any misspelled attribute if it saw `__setattr__`.
+    # Hide `__setattr__` from mypy. Otherwise, mypy would accept assignments to misspelled attributes.
     if not TYPE_CHECKING:
 
         def __setattr__(self, name: str, value: object) -> None:
@@ -206,11 +207,10 @@ class System:
         raise NotImplementedError(f"{type(self).__name__} has no method command(node, nodes), which starts a node")
 
     def prepare(self) -> Mapping[str, Any]:
-        """Prepares the version of the store that `--build` names (`self.build`). Runs once, before the nodes start.
+        """Runs once before the nodes start. Override it to prepare the store version that `--build` selects.
 
-        The returned dict is added to `settings`.
-
-        The key `facts` may hold metadata that is stored with the run, such as `digest` and `revision`.
+        `self.build` holds that option's value. The returned dict is added to `settings`. Its key `facts` may hold
+        metadata that is stored with the run, such as `digest` and `revision`.
         """
         return {}
 
@@ -229,11 +229,14 @@ class System:
         return node
 
     def disconnect(self, client: Any) -> Any:
-        """Closes a connection from `connect` after a failed operation. The next operation does not wait for that."""
+        """Closes a client's connection after a failed operation. This method runs in the background."""
         return getattr(client, "close", lambda: None)()
 
     def execute_steps(self: Any, client: Any, steps: Sequence[Any], lists: object) -> list[Any]:
-        """Runs each step of a transaction through the method for a single key, and returns the completed steps."""
+        """Runs a transaction's steps one by one with `read`, `write`, `elements` or `append`.
+
+        Returns the steps, with the value of each read filled in.
+        """
         completed_steps = []
         for kind, key, value in steps:
             if kind == "r":
@@ -332,9 +335,10 @@ def last_response_status() -> int:
 
 
 def ignored_error_status() -> int:
-    """Returns the HTTP status of the last response if that was an error and the adapter ignored it, or else 0.
+    """Returns the status of the last HTTP response if it was an error that the adapter ignored. Otherwise returns 0.
 
-    Such an operation must not count as successful: the checker would blame a store that had reported a failure.
+    An operation that ignored an error must not count as successful. The checker would otherwise blame the store,
+    although the store had reported the failure.
     """
     trace = _current_trace.get()
     if trace and trace.last_response and trace.last_response.is_ignored_error:
@@ -343,9 +347,9 @@ def ignored_error_status() -> int:
 
 
 def unchecked_error_status() -> int:
-    """Returns the HTTP status of the last response if it is 300 or above and the adapter never read `status`.
+    """Returns the last HTTP status if it is 300 or above and the adapter never checked it. Otherwise returns 0.
 
-    Returns 0 otherwise. Unlike in `ignored_error_status`, the adapter may have read the response's body.
+    Reading only the response's body does not count as checking the status.
     """
     trace = _current_trace.get()
     if trace and trace.last_response and not trace.last_response.was_status_read and trace.last_status >= 300:
@@ -377,8 +381,9 @@ def http_request(
     try:
         connection = idle_connections.pop(address, None) or HttpConnection(*address, node.seconds)
     except OSError as error:
-        # Only a thread that the adapter has started itself has no record of the operation's requests.
-        # The adapter's other threads may have sent requests already.
+        # `Unreachable` claims that the operation sent nothing. That claim is unsafe if an earlier request was sent. It
+        # is also unsafe without a trace: this is then a helper thread of the adapter, and other threads may have sent
+        # requests.
         if trace is None or trace.has_sent_request:
             raise
         raise Unreachable("connect-failed") from error

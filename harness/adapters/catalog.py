@@ -45,7 +45,7 @@ DEFAULT_BUILD = "current"
 VERSION_TIMEOUT_SECONDS = 10.0
 STORE_HOOKS = {BUILTIN: BUILTIN_HOOKS}
 
-# Maps each adapter file to the programs and files that its nodes need, and each of those to its Debian package.
+# This table lists what each shipped adapter needs: {adapter file: {required program or file: Debian package}}.
 REQUIRED_PACKAGES = {
     "stores/etcd.py": {"etcd": "etcd-server"},
     "stores/mariadb.py": {
@@ -160,7 +160,10 @@ class PreparedAdapter(msgspec.Struct, frozen=True):
         return {**metadata, **self.choice.settings.get("facts", {})}
 
     def with_settings(self, **settings: Any) -> PreparedAdapter:
-        """Returns a copy of the adapter with additional settings. They also apply to the second build of an upgrade."""
+        """Returns a copy of this adapter with additional settings.
+
+        If the run upgrades nodes to a second build, the adapter of that build gets the settings too.
+        """
         choice = msgspec.structs.replace(self.choice, settings={**self.choice.settings, **settings})
         other_build = self.other_build.with_settings(**settings) if self.other_build else None
         return msgspec.structs.replace(self, choice=choice, other_build=other_build)
@@ -202,7 +205,7 @@ class PreparedAdapter(msgspec.Struct, frozen=True):
 
 
 def get_store_specific_checks(adapter_name: str) -> StoreSpecificChecks:
-    """Returns the store-specific checks and settings for an adapter, or the defaults if it has none."""
+    """Returns the extra checks that the harness applies to this adapter's store, or the defaults for other stores."""
     return STORE_HOOKS.get(adapter_name, StoreSpecificChecks())
 
 
@@ -283,10 +286,10 @@ def prepare_adapter(
     options: tuple[str, ...] = (),
     varied_options: tuple[str, ...] | None = (),
 ) -> PreparedAdapter:
-    """Finds an adapter, installs its libraries, and lets it prepare the build.
+    """Finds an adapter, installs its libraries, and calls its `prepare` method.
 
-    `options` has NAME=VALUE for each setting that `--set` changes. `varied_options` has the same form, and
-    covers the settings that the adapter lets each run randomize. If it is None, the seed chooses their values.
+    `options` holds the user's `--set` options as NAME=VALUE strings. `varied_options` holds the values of the
+    randomized settings in the same form. Pass None to derive those values from the seed.
 
     Raises `UsageError` for an unknown adapter, build or setting, and `ClusterError` if the adapter fails.
     """
@@ -339,7 +342,7 @@ def _load_and_build(
     if adapter_name == BUILTIN:
         return choice, load_and_prepare(choice)  # The built-in adapter is trusted, so it may run in this process.
     add_sbin_to_path()
-    # The harness itself handles an image and the default build. The adapter sees only other values of `--build`.
+    # Hide `--build` from the adapter if it names a container image or the default build. The harness handles those two.
     build = "" if is_image_build or choice.build == DEFAULT_BUILD else choice.build
     choice = msgspec.structs.replace(
         choice, build=build, libraries=install_adapter_libraries(Path(choice.file), print_message)

@@ -52,13 +52,13 @@ from splitbrain.harness.cluster import Completion, OperationRequest
 LEADER_POLL_INTERVAL_SECONDS = 0.2
 LEADER_POLL_TIMEOUT_SECONDS = 0.5
 START_CALL_ID = 0
-# Faults poll these adapter methods many times a second, and simply try again after a failure.
+# The fault injector polls these adapter methods many times a second, and tolerates failed calls.
 POLLED_METHODS = frozenset({"is_leader"})
 COMMAND_LINE_METHODS = frozenset({"command", "join"})
 
 
 class NodeLocation(msgspec.Struct, frozen=True):
-    """The address and data directory of a node, from which the client process makes the adapter's `Node`."""
+    """A node's name, address and data folder, as the harness sends them to a client process."""
 
     name: str
     host: str
@@ -73,7 +73,10 @@ class WorkerPipe(msgspec.Struct, tag="pipe"):
 
 
 class ClientStart(msgspec.Struct, tag="start"):
-    """The message that makes the process load the adapter. It is sent after the pipes of all workers."""
+    """The message that tells a client process to load the adapter and start.
+
+    The harness sends it after it has passed the request pipes of all workers to the process.
+    """
 
     choice: AdapterChoice
     nodes: tuple[NodeLocation, ...]
@@ -86,7 +89,7 @@ class ClientStart(msgspec.Struct, tag="start"):
 
 
 class AdapterCall(msgspec.Struct, tag="call"):
-    """A request to call an adapter method with this process's node, followed by `arguments`."""
+    """A message that asks a client process to call `adapter.method(node, *arguments)` for its own node."""
 
     call_id: int
     method: str
@@ -179,7 +182,8 @@ class ClientDaemon:
             self._control.sendall(encode_frame(message))
 
     def _write_output(self, message: OperationDone | ContractViolation) -> None:
-        with self._output_lock, suppress(BrokenPipeError):  # The harness closes the pipe when the run has ended.
+        # A broken pipe is harmless here: the harness closes the pipe when the run has ended.
+        with self._output_lock, suppress(BrokenPipeError):
             write_frame(self._output, message)
 
     def dispatch_request(self, request: AdapterCall | StartPolling) -> None:
@@ -228,7 +232,7 @@ class ClientDaemon:
         return result
 
     def _report_hung_call(self, call: AdapterCall, thread_id: int) -> None:
-        """Sends a timeout as the call's reply. If the method still returns, the harness ignores that second reply."""
+        """Tells the harness that an adapter call has timed out. If the call returns later, its reply is ignored."""
         location = find_adapter_line_of_thread(thread_id, self._adapter_file)
         error = f"{call.method}() did not return in {call.timeout_seconds:g} s ({location})"
         self.send_to_harness(AdapterReply(call.call_id, error=error))

@@ -41,7 +41,7 @@ DAEMON_MODULE = "splitbrain.harness.adapters.client_daemon"
 
 
 class SpawnedProcess(Protocol):
-    """The handle that a cluster returns for a client process."""
+    """The interface of a started client process, through which the harness waits for the process to exit."""
 
     def wait(self, seconds: float, /) -> int | None: ...
 
@@ -108,7 +108,10 @@ class ClientProcess:
             self._has_exited.set()
 
     def read_completions(self, on_completion: Callable[[Completion], None]) -> bool:
-        """Delivers the completions that have arrived, or waits for some. Returns False at the end of the output."""
+        """Reads the results of finished operations from the client process, and passes each to `on_completion`.
+
+        Blocks until some output is available. Returns False at end of file.
+        """
         data = self.output.read(READ_BYTES)
         for message in self._output_decoder.feed(data):
             if isinstance(message, OperationDone):
@@ -166,7 +169,7 @@ class ClientProcess:
         return reply.result
 
     def close(self) -> None:
-        """Makes the process exit. Its open operations are never completed."""
+        """Makes the client process exit. Operations that are still in flight never get a result."""
         self._is_closed = True
         with self._send_lock, suppress(OSError):  # The socket is closed already if the process has exited.
             self._control.shutdown(socket.SHUT_WR)
@@ -212,7 +215,9 @@ class ClientProcesses:
         """Starts one client process for each node.
 
         `on_error` is called if a process dies before `close`, or if the adapter breaks the rules of the adapter API.
-        `watch_fd` is `ReportQueue.watch_fd`, so `on_completion` is called in the thread that polls the cluster.
+
+        `watch_fd` registers a file descriptor with the thread that polls the cluster. That thread calls
+        `on_completion`.
         """
         self._processes: dict[str, ClientProcess] = {}
         self._unwatch_callbacks = []
@@ -231,13 +236,13 @@ class ClientProcesses:
             process.await_started()
 
     def submit(self, request: OperationRequest) -> None:
-        """Starts an operation, whose completion is delivered later. Raises `ClusterError` if its process has exited."""
+        """Sends an operation to its client process without waiting. Raises `ClusterError` if the process died."""
         self._processes_in_order[request.worker % len(self._processes_in_order)].submit(request)
 
     def call_adapter(self, node: str, method: str, *arguments: Any, seconds: float, **flags: bool) -> Any:
-        """Calls an adapter method for a node, in that node's client process. Raises `AdapterError`.
+        """Calls an adapter method in the client process of `node`, and returns the result. Raises `AdapterError`.
 
-        `flags` are the boolean fields of `AdapterCall`.
+        `flags` set the boolean fields of the `AdapterCall` message.
         """
         return self._processes[node].call_adapter(method, arguments, seconds, **flags)
 

@@ -55,12 +55,12 @@ if TYPE_CHECKING:
 # A client backs off exponentially after each round in which every node has refused its operation.
 FIRST_BACKOFF_SECONDS = 0.04
 MAX_BACKOFF_SECONDS = 0.2
-# During an outage, clients would otherwise retry the same nodes hundreds of times a second.
-# So the clients of one process share which nodes have just failed.
-# All of them skip a node for UNREACHABLE_SECONDS after a failed connection.
-# An operation that has already tried every node also skips a node for REFUSAL_SECONDS after a `NotDone`.
-# REFUSAL_SECONDS is short because some bugs show only in a new leader's first milliseconds.
-# An operation's first attempt is never skipped.
+# The clients of one process share a record of which nodes have just failed. Without it, they would retry the same nodes
+# hundreds of times a second during an outage.
+# - After a failed connection, retries skip the node for UNREACHABLE_SECONDS.
+# - After a node refuses a request (`NotDone`), retries skip it for REFUSAL_SECONDS. This applies only once an operation
+#   has tried every node. The time is short, because some bugs show only in a new leader's first milliseconds.
+# The first attempt of an operation ignores this record.
 UNREACHABLE_SECONDS = 0.1
 REFUSAL_SECONDS = 0.03
 GRACE_SECONDS = 0.25  # An adapter method counts as hung if it has not returned this long after its deadline.
@@ -81,7 +81,7 @@ UNNAMED_REDIRECT = "*"
 
 
 class ClientGroup:
-    """The state that the clients of one node share: the adapter, the last known leader, and recent refusals."""
+    """The state that one node's clients share: the adapter, the last known leader, and which nodes just failed."""
 
     def __init__(
         self,
@@ -92,10 +92,10 @@ class ClientGroup:
         on_contract_violation: Callable[[str], None] = lambda _message: None,
         prefix: str = "",
     ) -> None:
-        """Creates the shared state for the clients of the node `home`.
+        """Creates the state that all client threads of one node share. `home` is that node's name.
 
-        `on_contract_violation` is called if the adapter misbehaves so that the run says nothing about the store.
-        `prefix` goes in front of every key and client name that the store sees.
+        `on_contract_violation` is called if the adapter breaks the rules of the adapter API, which invalidates the run.
+        `prefix` is prepended to every key and client name that is sent to the store.
         """
         self.system = system
         self.nodes = tuple(nodes)
@@ -118,7 +118,7 @@ class ClientGroup:
         self._location_by_traceback: dict[tuple[tuple[int, int], ...], str] = {}
 
     def start_client(self, requests: Iterator[OperationRequest]) -> AdapterClient:
-        """Starts a client. An adapter may bring its own client class as `_client`, as the built-in adapter does."""
+        """Starts a client thread that serves `requests`. Uses the adapter's custom client class `_client`, if any."""
         client_class: type[AdapterClient] = getattr(self.system, "_client", AdapterClient)
         return client_class(self, requests)
 
@@ -140,14 +140,15 @@ class ClientGroup:
         return asyncio.run_coroutine_threadsafe(await_with_timeout(), self._event_loop).result()
 
     def locate_failure(self, error: BaseException, method: str) -> dict[str, Any]:
-        """Returns the adapter method and the source line at which an attempt failed, to be stored with the attempt.
+        """Returns the method name and the adapter's source line at which `error` was raised, for the history.
 
-        Locations are cached, because followers may refuse most attempts.
+        The lookup is cached because errors are frequent: followers may refuse most requests.
         """
         positions = []
         entry = error.__traceback__
         while entry is not None:
-            # The cache key avoids `tb_frame`, because each access to that attribute calls the audit hook.
+            # Avoid `tb_frame` here. Each access to it raises an audit event, which runs our `sys.audit` hook and is
+            # slow.
             positions.append((entry.tb_lineno, entry.tb_lasti))
             entry = entry.tb_next
         key = tuple(positions)
@@ -156,14 +157,16 @@ class ClientGroup:
         return {"method": method, "at": self._location_by_traceback[key]}
 
     def log_programming_error(self, error: BaseException, method: str) -> str | None:
-        """Returns a programming error of a method with its file and line, or None for any other error.
+        """Logs `error` if it looks like a bug in the adapter, and returns its message with the file and line.
 
-        The first traceback from each line goes to standard error, which is the run's adapter.log.
+        Returns None for other errors. The traceback is printed to standard error (adapter.log) once for each source
+        line.
         """
         if not is_programming_error(error):
             return None
         location = locate_error(error, self._adapter_file)
-        if location.startswith(CALLER_LOCATIONS):  # The call itself failed, so the method's signature is wrong.
+        # An error in the harness's own call, outside the adapter, means that the method has a wrong signature.
+        if location.startswith(CALLER_LOCATIONS):
             location = f"{locate_method(getattr(self.system, method, None))}, in {method}"
         if location not in self._logged_error_locations:
             self._logged_error_locations.add(location)
@@ -194,7 +197,7 @@ class ClientGroup:
         self._refuses_until[is_read][node_name] = now + REFUSAL_SECONDS if _was_refused(attempt) else 0.0
 
     def recently_refusing_nodes(self, *, is_read: bool) -> set[str]:
-        """Returns the nodes that have just refused a read, or an update."""
+        """Returns the nodes that refused a request in the last REFUSAL_SECONDS. `is_read` selects reads or updates."""
         now = time.monotonic()
         return {name for name, until in self._refuses_until[is_read].items() if until > now}
 
@@ -216,10 +219,13 @@ class ClientGroup:
 
 
 class AdapterClient:
-    """The thread that runs one worker's operations. If it hangs in the adapter, it is abandoned and replaced."""
+    """A client thread that runs operations through the adapter, one at a time.
+
+    If a call of the adapter hangs, the thread is abandoned and a new one takes over.
+    """
 
     def __init__(self, group: ClientGroup, requests: Iterator[OperationRequest]) -> None:
-        """Starts the thread. `requests` blocks until the next request arrives."""
+        """Starts the client's thread, which takes its operations from the blocking iterator `requests`."""
         self.requests = requests
         self.overdue_at = math.inf  # At this value of time.monotonic(), the current operation is abandoned.
         self._group = group
@@ -235,7 +241,10 @@ class AdapterClient:
         threading.Thread(target=self._run_client_thread, name="client", daemon=True).start()
 
     def abandon_if_overdue(self, now: float) -> Completion | None:
-        """Returns a completion with an unknown outcome if the operation is overdue. The client is then unusable."""
+        """Gives up on the current operation if it hangs past its deadline, and returns an "outcome unknown" result.
+
+        This client must then be replaced. Returns None if no operation is overdue.
+        """
         with self._lock:
             request = self._current_request
             if request is None or now < self.overdue_at:
@@ -264,7 +273,7 @@ class AdapterClient:
             attempts = self._run_attempts_with_prefix(request)
             with self._lock:
                 if self._current_request is not request:
-                    break  # The operation was abandoned, and a new client has taken over the requests.
+                    break  # This thread hung for too long, so a new thread has replaced it and now serves its requests.
                 self._current_request = None
                 self.overdue_at = math.inf
             self._report_completion(request, attempts)
@@ -283,8 +292,8 @@ class AdapterClient:
         prefix = self._group.prefix
         if not prefix:
             return self._run_attempts(request)
-        # The operation id contains the client's name, by which stores recognize retries and lock holders.
-        # So the operation id needs the prefix too.
+        # Add the prefix to the operation id too. The id contains the client's name, which stores use to recognize
+        # retries and lock holders.
         prefixed = msgspec.structs.replace(request, op=prefix + request.op, key=f"{prefix}{request.key}")
         if request.f != "transact":
             return self._run_attempts(prefixed)
@@ -293,7 +302,10 @@ class AdapterClient:
         return [_restore_transaction_keys(request, attempt) for attempt in attempts]
 
     def _run_attempts(self, request: OperationRequest) -> list[OperationAttempt]:
-        """Tries nodes until an attempt is final or the deadline passes. Backs off only when no node is left to try."""
+        """Sends an operation to one node after another, until it must not be retried or its deadline passes.
+
+        Sleeps only after every node has been tried. Returns all attempts.
+        """
         group = self._group
         deadline = time.monotonic() + request.deadline_ns / SECOND
         is_read = _method_name(request) in READ_OPERATIONS
@@ -312,7 +324,8 @@ class AdapterClient:
             group.record_attempt(node_name, attempt, is_read=is_read)
             if not self._may_retry(attempt, is_read=is_read):
                 if not is_read and not attempt.status:
-                    group.leader = None  # The silent node may be paused or partitioned, while another node leads.
+                    # The update got no response, so forget the known leader. Another node may have taken over.
+                    group.leader = None
                 elif not is_read and attempt.status == STATUS_OK and was_redirected:
                     group.leader = node_name
                 break
@@ -337,7 +350,11 @@ class AdapterClient:
         return self._attempts
 
     def _may_retry(self, attempt: OperationAttempt, *, is_read: bool) -> bool:
-        """Returns whether an attempt got no final response, and another attempt cannot apply an update twice."""
+        """Returns whether a failed attempt is safe to retry.
+
+        It is safe to retry a read, a refused update, or any update if the store deduplicates retries. An attempt that
+        got a final response is never retried.
+        """
         if attempt.status:
             return False
         return (
@@ -388,15 +405,18 @@ class AdapterClient:
     def _attempt_from_error(
         self, request: OperationRequest, node_name: str, error: Exception
     ) -> tuple[OperationAttempt, str | None]:
-        """Classifies an exception of an operation's method. Returns the attempt and the redirect, if there is one."""
+        """Converts an exception from an adapter's operation into the record of a failed attempt.
+
+        Also returns the leader to which the node redirected the client, or None.
+        """
         if isinstance(error, CasMismatch):
             return _rejected_attempt(node_name, "cas-mismatch", {"actual": normalize_value(error.found)}), None
         if isinstance(error, NotDone) and error.final:
             return _rejected_attempt(node_name, describe_error(error), {"answered": last_response_status()}), None
         if isinstance(error, OutcomeUnknown) and not isinstance(error, NotDone):
             return OperationAttempt(node_name, STATUS_REJECTED, describe_error(error), body={}), None
-        # After a refusal, `connect` gets the chance to find the new leader. After any other error, a late response
-        # could still arrive on the old connection and be mistaken for the response to the next request.
+        # Close the connection after an error. If the node refused the request, reconnecting lets the adapter find the
+        # new leader. Otherwise, a late response could arrive on this connection and be mistaken for the next response.
         self._discard_connection(node_name)
         body = {**self._group.locate_failure(error, request.f), "answered": last_response_status()}
         if isinstance(error, NotDone):
@@ -419,7 +439,7 @@ class AdapterClient:
             return _rejected_attempt(node_name, "cas-refused", {})
         if request.f == RECEIVE and result is not None:
             element, acknowledge = result
-            # The adapter check sets `request.value` to simulate a client that dies before it acknowledges a message.
+            # The adapter's conformance test sets `request.value` to simulate a client that dies before acknowledging.
             if request.value:
                 acknowledge = _simulate_lost_client
             result = self._acknowledge_element(node_name, element, acknowledge, timeout_seconds)
@@ -428,9 +448,9 @@ class AdapterClient:
         )
 
     def _mark_programming_error(self, attempt: OperationAttempt, error: Exception, method: str) -> OperationAttempt:
-        """Marks an attempt that failed because of a programming error in the adapter.
+        """Adds an `adapter_error` field to a failed attempt if its exception looks like a bug in the adapter.
 
-        An exception after an HTTP error response does not count, because the store has failed first.
+        An exception that follows an HTTP error response is not blamed on the adapter, because the store failed first.
         """
         status = last_response_status()
         if status >= 300 and status not in NOT_FOUND_STATUSES:
@@ -443,12 +463,12 @@ class AdapterClient:
     def _acknowledge_element(
         self, node_name: str, element: Any, acknowledge: Callable[[], Any], timeout_seconds: float
     ) -> Any:
-        """Acknowledges a message from a work queue, and returns it.
+        """Acknowledges a message that was received from a work queue, and returns the message.
 
-        The returned message is marked as unacknowledged unless the store has confirmed the acknowledgement.
+        If the store does not confirm the acknowledgement, returns {"unacknowledged": message} instead.
         """
         unacknowledged = {UNACKNOWLEDGED: normalize_value(element)}
-        # If the acknowledgement hangs and the operation is abandoned, this attempt still records the received element.
+        # Record the received message first, so that the history has it even if the acknowledgement hangs.
         self._attempts.append(OperationAttempt(node_name, STATUS_OK, body={"value": unacknowledged}))
         try:
             result = self._group.await_result(acknowledge(), timeout_seconds)
@@ -461,7 +481,10 @@ class AdapterClient:
         return element if is_confirmed else unacknowledged
 
     def _get_connection(self, node: Node) -> Any:
-        """Returns the open connection to a node, or opens one. A `Node` from `connect` gets the new timeout."""
+        """Returns this client's connection to a node, and connects first if necessary.
+
+        Some adapters use the `Node` object itself as their connection. They get a copy with the current timeout.
+        """
         connection = self._connections.get(node.name)
         if connection is None:
             group = self._group
@@ -503,9 +526,9 @@ def _was_refused(attempt: OperationAttempt) -> bool:
 
 
 def _refused_attempt(node_name: str, error: Exception, redirect: str | None, body: dict[str, Any]) -> OperationAttempt:
-    """Builds the record of an attempt that had no effect and may be retried.
+    """Returns the record of an attempt that had no effect, so that the client may retry the operation.
 
-    The attempt is marked `definite` if the node itself has refused it.
+    The field `definite` is true if the node responded with a refusal, and false if the node was unreachable.
     """
     return OperationAttempt(
         node_name, error=describe_error(error), sent=False, definite=redirect is not None, body=body
@@ -513,12 +536,12 @@ def _refused_attempt(node_name: str, error: Exception, redirect: str | None, bod
 
 
 def _rejected_attempt(node_name: str, error: str, body: dict[str, Any]) -> OperationAttempt:
-    """Builds the record of an attempt that the store has finally rejected, so that the operation has failed."""
+    """Returns the record of an attempt that failed for good, such as a compare-and-set mismatch. It is not retried."""
     return OperationAttempt(node_name, STATUS_REJECTED, error, definite=True, body=body)
 
 
 def _restore_transaction_keys(transaction: OperationRequest, attempt: OperationAttempt) -> OperationAttempt:
-    """Returns the attempt with the key prefix removed from the steps in its transaction's result."""
+    """Returns a copy of a transaction's attempt in which the steps have their original keys, without the prefix."""
     if attempt.status != STATUS_OK:
         return attempt
     pairs = zip(transaction.value, attempt.body["value"], strict=True)
@@ -527,16 +550,19 @@ def _restore_transaction_keys(transaction: OperationRequest, attempt: OperationA
 
 
 def _redirect_in_error(error: BaseException) -> str | None:
-    """Returns the leader that a node's refusal names, UNNAMED_REDIRECT if it names none, or None for other errors."""
+    """Returns the leader to which an error redirects the client.
+
+    Returns UNNAMED_REDIRECT if the node refused the request without naming a leader. Returns None for all other errors.
+    """
     if isinstance(error, Unreachable) or not isinstance(error, NotDone):
         return None
     return error.leader or UNNAMED_REDIRECT
 
 
 def _probe_standby(error: BaseException, node: Node) -> str | None:
-    """Checks whether a node that refused a connection is a live standby. Returns UNNAMED_REDIRECT if so.
+    """After "connection refused", tests whether the node is a running follower. If so, returns UNNAMED_REDIRECT.
 
-    In some stores, only the leader opens the port that `connect` uses. A standby still listens at `System.port`.
+    In some stores, only the leader opens the port that `connect` uses. A follower still listens at `System.port`.
     """
     if isinstance(error, ConnectionRefusedError) or "refused" in str(error).lower():
         with contextlib.suppress(OSError), socket.create_connection((node.host, node.port), node.seconds):
@@ -579,7 +605,7 @@ def _find_ignored_http_error(request: OperationRequest, result: Any) -> str | No
 
 
 def _simulate_lost_client() -> None:
-    """Fails like a broken connection instead of acknowledging a received element."""
+    """Raises `ConnectionError`. Replaces the acknowledgement of a queue message, to simulate a client that dies."""
     raise ConnectionError
 
 
@@ -625,7 +651,8 @@ def enforce_deadlines(clients: dict[int, AdapterClient], group: ClientGroup, cal
         first_overdue_at = min(map(attrgetter("overdue_at"), clients.values()), default=math.inf)
         if first_overdue_at <= now:
             replace_overdue_clients(clients, group, now)
-        # An operation or call that starts during the sleep cannot be overdue before its grace period has passed.
+        # Sleep for at most GRACE_SECONDS. An operation that starts during the sleep cannot become overdue sooner than
+        # that.
         deadlines = [now + GRACE_SECONDS, first_overdue_at]
         if calls is not None:
             deadlines += calls.report_overdue(now)

@@ -24,8 +24,8 @@ STATUS_TIMEOUT_SECONDS = 0.25
 # A leader responds to a transfer or a membership change only when it is complete. It abandons a transfer after an
 # election timeout.
 CHANGE_TIMEOUT_SECONDS = 1.0
-# A membership change or a leadership transfer must succeed within this time, including all retries.
-# Other faults may block the change one after another, and a busy machine takes seconds to restart a node.
+# A membership change or a leadership transfer must succeed within this time, including all retries. The limit is
+# generous because a series of other faults may delay the change, and a restart takes seconds on a busy machine.
 OPERATOR_TIMEOUT_SECONDS = 18.0
 # A maintenance action may start a separate program, which takes long on a busy machine.
 MAINTENANCE_TIMEOUT_SECONDS = 20.0
@@ -47,7 +47,7 @@ class Membership(msgspec.Struct, frozen=True):
 
 
 class ClusterOperator:
-    """Sends the requests of a cluster's administrator. Methods may be called from any thread."""
+    """Performs administrative actions on a cluster, such as membership changes and snapshots. It is thread-safe."""
 
     def __init__(
         self,
@@ -61,7 +61,8 @@ class ClusterOperator:
     ) -> None:
         """Creates the operator.
 
-        `methods` names the methods that the adapter has. `recent_errors` returns the latest errors of given methods.
+        `methods` lists the methods that the adapter implements. `recent_errors` is a function that takes method names
+        and returns their latest error messages.
         """
         self.nodes = tuple(nodes)
         self.maintenance_actions = tuple(maintenance_actions)
@@ -95,8 +96,8 @@ class ClusterOperator:
             return None
         leader, _ = leader_and_term
         members = self._call_adapter(leader, "cluster_members", (), STATUS_TIMEOUT_SECONDS)
-        # A committed configuration is never undone. So a node that reports an older one has lost its leadership and
-        # does not know that yet.
+        # Ignore a configuration that is older than one we have seen committed. It comes from a deposed leader that has
+        # not noticed its replacement yet.
         if not members or members["index"] < self._committed_config_index:
             return None
         if members["settled"]:
@@ -108,17 +109,17 @@ class ClusterOperator:
     def request_membership_change(
         self, current: Membership, voters: Collection[str], learners: Collection[str]
     ) -> None:
-        """Requests these members from the leader, and waits briefly for the change. The leader may refuse it."""
+        """Asks the leader to switch to these voters and learners, and waits briefly. The leader may refuse."""
         arguments = (sorted(voters), sorted(learners))
         self._call_adapter(current.leader, "change_members", arguments, CHANGE_TIMEOUT_SECONDS)
 
     def reconcile_membership(
         self, voters: Collection[str], learners: Collection[str], index: int
     ) -> dict[str, Any] | None:
-        """Requests these voters and learners unless the cluster has them already. Callers poll this method.
+        """Makes one attempt to change the cluster to these voters and learners. Callers repeat it until it succeeds.
 
-        Returns None until a configuration after the log index `index` is committed and has exactly these members. Then
-        returns that configuration's index and voters.
+        Success means that a configuration with exactly these members is committed at a log index above `index`. The
+        result is then a dict with that log index and the voters. Until then, the result is None.
         """
         current = self.fetch_membership()
         if current is None or not current.settled:
@@ -164,16 +165,17 @@ class ClusterOperator:
         return bool(self._call_adapter(node, "arm_failpoint", (point, act, nth), STATUS_TIMEOUT_SECONDS))
 
     def fetch_fired_failpoints(self, node: str) -> Sequence[str] | None:
-        """Returns the failpoints that have fired since the node last started, or None if the node does not respond."""
+        """Returns the failpoints that a node has triggered since its last start, or None if it does not respond."""
         failpoints: Sequence[str] | None = self._call_adapter(node, "fired_failpoints", (), STATUS_TIMEOUT_SECONDS)
         return failpoints
 
     def find_unsupported_reason(
         self, fault_type: str, methods: Collection[str], probe: Callable[[str], bool], contract: str
     ) -> str | None:
-        """Returns why a fault type cannot be used with this store, or None if it can.
+        """Returns why a fault type cannot be used with this store, or None if it can be used.
 
-        `probe` sends the leader a request that changes nothing. `contract` says how the adapter must respond to it.
+        The adapter must implement `methods`. In addition, `probe` sends the leader a harmless test request, and must
+        return True. `contract` describes the expected response, for the error message.
         """
         if missing := set(methods) - self._methods:
             return f"the adapter of this store has no method {' or '.join(sorted(missing))}"

@@ -40,7 +40,8 @@ def ensure_adapter_image(
     """Returns the image of an adapter's nodes, and builds it if the Docker engine lacks it. Raises `ClusterError`."""
     adapter_folder = Path(choice.file).parent
     with contextlib.closing(connect_to_engine()) as engine:
-        # The built-in adapter sets `source`. Its nodes need an image with Python and Splitbrain's libraries.
+        # Only the built-in store has the setting `source`. Its nodes need an image with Python and Splitbrain's
+        # libraries.
         if source := choice.settings.get("source"):
             tag = ensure_node_image(Path(source), print_message, engine)
             return ensure_store_image(ImageRequest(image=tag), print_message, engine)

@@ -22,7 +22,8 @@ def read_declared_settings(adapter_class: type[System]) -> dict[str, tuple[Any, 
 
     If the list has only the default, other values are allowed too.
     """
-    settings = cast("object", adapter_class.settings)  # An adapter may use this attribute for something else.
+    # Do not assume that `settings` is a dict: an adapter may use that name for something else.
+    settings = cast("object", adapter_class.settings)
     if not isinstance(settings, Mapping):
         return {}
     declared = {}

@@ -30,7 +30,8 @@ MAX_CACHED_REVISIONS = 10
 MIN_CACHE_AGE_SECONDS = 86_400
 BUILD_ERROR_LINES = 12
 MAX_LISTED_CHANGES = 50
-RESULTS_FOLDER = "results"  # Runs may be stored inside the store's repository, but they do not count as its sources.
+# Splitbrain may save its runs in this folder of the store's repository. Those files are not counted as source code.
+RESULTS_FOLDER = "results"
 BUILT_MARKER_SUFFIX = ".made"
 
 
@@ -44,7 +45,10 @@ class Repository(msgspec.Struct, frozen=True):
     """Whether the folder must be the root of the clone."""
 
     def run_git(self, *words: str, check: bool = True, folder: Path | None = None) -> subprocess.CompletedProcess[str]:
-        """Runs git in the sources or in `folder`. Raises `ClusterError` if git fails and `check` is set."""
+        """Runs git in `folder`, which defaults to the store's source folder.
+
+        With `check`, raises `ClusterError` if git fails.
+        """
         # If Splitbrain runs in a git hook, the hook's variables would point git to the wrong repository.
         environment = {name: value for name, value in os.environ.items() if name not in GIT_HOOK_VARIABLES}
         process = subprocess.run(
@@ -126,34 +130,37 @@ class BuiltSources(msgspec.Struct, frozen=True):
 
 
 def build_sources(
-    repository: Repository, build: str, make: Sequence[str], print_message: Callable[[str], None]
+    repository: Repository, build: str, build_command: Sequence[str], print_message: Callable[[str], None]
 ) -> BuiltSources:
-    """Runs `make` on the revision that `git:<rev>` names, or on the working tree for any other build.
+    """Builds the store with `build_command`, and returns the folder with the result.
+
+    If `build` is `git:<rev>`, builds that revision in a cached clone. Otherwise, builds the working tree.
 
     Raises:
         UsageError: there is no such revision, or it cannot be built.
         ClusterError: git is missing or fails.
     """
     kind, _, revision = build.partition(":")
-    cache_key = "\n".join([*make, str(repository.folder)])
+    cache_key = "\n".join([*build_command, str(repository.folder)])
     cache = _build_cache_root() / "revisions" / hashlib.sha256(cache_key.encode()).hexdigest()[:16]
     cache.mkdir(parents=True, exist_ok=True)
     if kind != "git":
         with lock_folder(cache, wait=True):
-            _run_build_command(repository.folder, make, "the store", print_message)
+            _run_build_command(repository.folder, build_command, "the store", print_message)
         metadata = {**repository.describe_working_tree(), "digest": _hash_working_tree(repository)}
         return BuiltSources(repository.folder, metadata)
     commit = repository.resolve_commit(revision)
     clone = cache / commit[:20]
     built_marker = clone.with_suffix(BUILT_MARKER_SUFFIX)  # The marker's mtime is the time of the revision's last use.
     folder = clone / repository.run_git("rev-parse", "--show-prefix").stdout.strip()
-    if not clone.is_dir():  # The user may have deleted the clone without its marker.
+    # If the user has deleted the cached clone, the file that marks the clone as built is out of date.
+    if not clone.is_dir():
         built_marker.unlink(missing_ok=True)
     if not built_marker.exists():
         with lock_folder(cache, wait=True):
             if not built_marker.exists():  # Another process may have built the revision while this one waited.
                 _check_out_commit(repository, commit, clone, print_message)
-                _run_build_command(folder, make, f"revision {commit[:12]}", print_message)
+                _run_build_command(folder, build_command, f"revision {commit[:12]}", print_message)
                 built_marker.touch()
                 _evict_old_revisions(cache)
     built_marker.touch()
@@ -194,7 +201,8 @@ def _check_out_commit(repository: Repository, commit: str, clone: Path, print_me
     else:
         top_level = repository.run_git("rev-parse", "--show-toplevel").stdout.strip()
         repository.run_git("clone", "--quiet", "--shared", "--no-checkout", top_level, str(clone))
-    # `git clone --shared` copies a shallow repository instead of sharing it, and would then miss later commits.
+    # Link the clone to the user's git objects explicitly. For a shallow repository, `git clone --shared` makes a copy
+    # instead, which would lack later commits.
     objects = repository.folder / repository.run_git("rev-parse", "--git-path", "objects").stdout.strip()
     (clone / ".git/objects/info/alternates").write_text(f"{objects}\n")
     repository.run_git("checkout", "--quiet", "--force", "--detach", commit, folder=clone)
@@ -240,9 +248,10 @@ def _evict_old_revisions(cache: Path) -> None:
 
 
 def _hash_working_tree(repository: Repository) -> str:
-    """Returns a hash of the tracked files, or "" outside a git clone.
+    """Returns a hash of the working tree's files, or "" outside a git clone.
 
-    If there are files that git neither tracks nor ignores, "+" and a hash of their names, sizes and times follow.
+    The result is "TRACKED" or "TRACKED+UNTRACKED". The second hash covers the names, sizes and modification times of
+    untracked files that git does not ignore.
     """
     tree = repository.run_git("rev-parse", "HEAD:./", check=False)
     if tree.returncode:

@@ -57,8 +57,8 @@ class HttpConnection:
         self._host, self._port = host, port
         self._socket = _open_tcp_connection(host, port, timeout_seconds)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        # The socket is non-blocking, because a socket timeout costs two more system calls for each request: one sets
-        # the timeout, and one waits before the write.
+        # Use a non-blocking socket with poll(). Python's socket timeouts would cost two more system calls for each
+        # request: one to set the timeout, and one to wait before the write.
         self._socket.setblocking(False)
         self._poller = select.poll()
         self._poller.register(self._socket, select.POLLIN)

@@ -69,7 +69,7 @@ class AdapterError(Exception):
 
 
 class AdapterProgrammingError(AdapterError):
-    """A method of the adapter raised an exception that bugs cause, such as `TypeError`."""
+    """An adapter method raised an exception that indicates a bug in the adapter, such as `TypeError`."""
 
 
 class AdapterChoice(msgspec.Struct, frozen=True):
@@ -92,7 +92,10 @@ class AdapterChoice(msgspec.Struct, frozen=True):
 
 
 class AdapterCapabilities(msgspec.Struct, frozen=True):
-    """The attributes and methods of an adapter, as plain data. Most fields copy the attribute of `System`."""
+    """A serializable description of an adapter: its attributes and the names of its methods.
+
+    Most fields are copies of the `System` attribute with the same name.
+    """
 
     name: str
     port: int
@@ -167,7 +170,7 @@ def load_adapter(choice: AdapterChoice) -> System:
 
 
 def instantiate_for_build(system: System, choice: AdapterChoice) -> System:
-    """Returns a second instance of a loaded adapter, configured for another build."""
+    """Creates a second instance of an adapter's class, to start another version of the store in an upgrade test."""
     other_system = type(system)()
     _configure_adapter(other_system, choice)
     return other_system
@@ -178,7 +181,8 @@ def _import_adapter_file(path: Path, libraries: str) -> ModuleType:
     if path.resolve().parent not in SHIPPED_FOLDERS:
         sys.path.insert(0, str(path.resolve().parent))
     if libraries:
-        # The libraries come before the adapter's folder, because an adapter may be named like one, such as redis.py.
+        # Put the libraries first on sys.path. Otherwise, an adapter file named redis.py would shadow the library
+        # `redis`.
         sys.path.insert(0, libraries)
     spec = importlib.util.spec_from_file_location(ADAPTER_MODULE_NAME, path)
     if spec is None or spec.loader is None:
@@ -208,11 +212,11 @@ def _find_adapter_class(module: ModuleType, path: Path, class_name: str) -> type
 
 
 def _configure_adapter(system: System, choice: AdapterChoice) -> None:
-    """Gives an adapter its fallback methods, its build and its settings."""
+    """Sets an adapter's build and settings. If it lacks set operations, substitutes its list operations for them."""
     adapter_class: Any = type(system)
     alias_renamed_members(adapter_class)  # The adapter's file may have added methods to the class after defining it.
-    # In early adapters, `members` listed the cluster's nodes. That method is now called `cluster_members`.
-    # Today, `members` reads the elements of a set.
+    # Support old adapters, in which `members` listed the cluster's nodes. That method is now called `cluster_members`,
+    # and `members` now reads the elements of a set.
     if {"members", "change_members"} <= set(dir(adapter_class)) and not hasattr(adapter_class, "cluster_members"):
         adapter_class.cluster_members = adapter_class.members
     for name, fallback in FALLBACK_METHODS.items():
@@ -220,7 +224,8 @@ def _configure_adapter(system: System, choice: AdapterChoice) -> None:
         if is_missing and hasattr(adapter_class, fallback):
             setattr(system, name, getattr(system, fallback))
     system.build = choice.build
-    if choice.source:  # An adapter without a repository may use the attribute `source` for something else.
+    # Set `source` only if the harness has built the store. Other adapters may use that name for something else.
+    if choice.source:
         system.source = Path(choice.source)
     defaults = {name: values[0] for name, values in read_declared_settings(adapter_class).items()}
     system.settings = {**defaults, **choice.settings}
@@ -271,12 +276,12 @@ def _validate_attributes(system: System) -> None:
 
 
 def _list_public_methods(adapter_class: type[System]) -> set[str]:
-    """Returns the current names of an adapter's public methods."""
+    """Returns the names of an adapter's public methods. Deprecated names are translated to their replacements."""
     methods = {
         CURRENT_NAMES.get(name, name)
         for name, _ in inspect.getmembers(adapter_class, callable)
-        # A renamed method exists under both names, but only its earlier name is reliable: see
-        # `renamed_member_aliases.py`.
+        # Detect a renamed method by its deprecated name. An old adapter may use the new name for an unrelated helper
+        # (see `renamed_member_aliases.py`).
         if not name.startswith("_") and name not in EARLIER_NAMES
     }
     if _has_outdated_delete(adapter_class):
@@ -285,9 +290,9 @@ def _list_public_methods(adapter_class: type[System]) -> set[str]:
 
 
 def _has_outdated_delete(adapter_class: type[System]) -> bool:
-    """Returns whether a user's class overrides `write`, but inherits `delete` from a shipped adapter.
+    """Returns whether a user's adapter overrides `write`, but inherits `delete` from a shipped adapter.
 
-    Such a class may keep its keys in another place, which the inherited method does not know.
+    The inherited `delete` is then unsafe to use, because the new `write` may store its keys somewhere else.
     """
 
     def is_shipped(method: str) -> bool:
@@ -330,17 +335,18 @@ def load_and_prepare(choice: AdapterChoice) -> LoadResult:
 
 
 def _apply_options_and_prepare(system: System, choice: AdapterChoice) -> LoadResult:
-    """Applies `--set` and the randomized settings to an adapter, and then calls its `prepare`.
+    """Applies the `--set` options and the randomized settings to an adapter, and then calls its `prepare` method.
 
-    `prepare` is skipped if the store's sources still have to be built.
+    If the store must first be built from its repository, returns without calling `prepare`.
     """
     varied_options = _choose_varied_options(system, choice)
-    # An adapter's own setting `node_count` overrides the value from the harness, which release 0.2.0 did not pass.
+    # If the adapter declares a setting `node_count`, keep its default instead of the harness's value. Such adapters
+    # date from release 0.2.0, which did not pass a node count.
     if declared_node_counts := read_declared_settings(type(system)).get("node_count"):
         system.settings = {**system.settings, "node_count": declared_node_counts[0]}
     system.settings = {**system.settings, **parse_set_options((*varied_options, *choice.options), type(system))}
     if system.repository and not choice.source:
-        # The caller learns the repository from this result, builds the sources, and then loads the adapter again.
+        # The store is not built yet. Return early, so that the caller can build it and then load the adapter again.
         return LoadResult(read_capabilities(system), dict(choice.settings), [], _list_source_files(Path(choice.file)))
     system.settings = {**system.settings, **(system.prepare() or {})}
     version_command = [os.fspath(word) if isinstance(word, os.PathLike) else str(word) for word in system.version()]
@@ -349,7 +355,10 @@ def _apply_options_and_prepare(system: System, choice: AdapterChoice) -> LoadRes
 
 
 def _choose_varied_options(system: System, choice: AdapterChoice) -> tuple[str, ...]:
-    """Returns NAME=VALUE for each randomized setting: the values that the caller gave, or else ones from the seed."""
+    """Returns this run's values of the randomized settings, as NAME=VALUE strings.
+
+    The values are derived from the seed, unless `choice` already specifies them.
+    """
     if choice.varied_options is not None:
         return choice.varied_options
     varied = _read_optional_declarations(system)["varied"]
@@ -375,7 +384,8 @@ def main() -> int:
     os.dup2(2, 1)  # Anything that the adapter prints goes to standard error, so that it cannot corrupt the result.
     choice = msgspec.json.decode(sys.stdin.buffer.read(), type=AdapterChoice)
     path = Path(choice.file)
-    # The thread reports twice: None once the adapter is loaded, and then the result. After an error, it stops.
+    # The loading thread puts two items into this queue: None once the adapter is imported, and then the `LoadResult`.
+    # If the thread fails, its last item is an error message.
     results: queue.SimpleQueue[LoadResult | str | None] = queue.SimpleQueue()
     exit_status = 0
 

@@ -44,7 +44,7 @@ class FrameDecoder:
         self._buffer = bytearray()
 
     def feed(self, data: bytes) -> list[Any]:
-        """Returns the messages that these bytes complete."""
+        """Adds received bytes to the buffer, and returns all messages that are now complete."""
         buffer, messages = self._buffer, []
         buffer += data
         while len(buffer) >= LENGTH.size:

@@ -1,8 +1,8 @@
 """Reads and validates an adapter's optional attributes `varied`, `maintenance`, `log_errors` and `log_ignore`.
 
-These attributes are called declarations here. An older adapter may use the same names for something else. So only a
-class attribute of the expected type, such as a dict for `varied`, counts as a declaration. A class attribute of another
-type is ignored with a note. Methods and instance attributes are ignored silently.
+An older adapter may use these names for something else. So an attribute counts as declared only if it is a class
+attribute of the expected type, such as a dict for `varied`. A class attribute of another type is ignored with a note.
+Methods and instance attributes are ignored silently.
 
 This module runs in the adapter's environment, so it uses only the standard library.
 """
@@ -40,9 +40,9 @@ def describe_ignored_attributes(adapter: System) -> list[str]:
 
 
 def _read_declaration(adapter: System, name: str) -> Any:
-    """Returns the current value of an optional attribute, or None if the adapter's class does not declare it.
+    """Returns the value of an adapter's optional attribute, or None if the adapter's class does not declare it.
 
-    The adapter's `prepare` may have replaced the value that the class declares.
+    The value is read from the instance, because the adapter's `prepare` method may have changed it.
     """
     types, expected = EXPECTED_SHAPES[name]
     if not isinstance(getattr(type(adapter), name, None), types):
@@ -53,38 +53,38 @@ def _read_declaration(adapter: System, name: str) -> Any:
     return value
 
 
-def read_randomized_settings(adapter: System, allowed: Mapping[str, Sequence[Any]]) -> dict[str, list[Any]]:
-    """Returns the adapter's `varied`: the settings that a chaos run randomizes, each with its possible values.
+def read_randomized_settings(adapter: System, allowed_values: Mapping[str, Sequence[Any]]) -> dict[str, list[Any]]:
+    """Validates and returns the adapter's attribute `varied`, which maps settings to values to pick from at random.
 
-    `allowed` has the values that the adapter's `settings` lists for each setting, with the default first.
+    `allowed_values` maps each of the adapter's settings to its permitted values, with the default first.
     """
     varied = {}
     for name, values in (_read_declaration(adapter, "varied") or {}).items():
-        if name not in allowed and _replaces_inherited_settings(type(adapter)):
+        if name not in allowed_values and _replaces_inherited_settings(type(adapter)):
             continue
-        if name not in allowed:
+        if name not in allowed_values:
             raise DeclarationError(f"varied names {name!r}, which is not a setting; add its default to `settings`")
         if not isinstance(values, list | tuple | range) or not values:
             raise DeclarationError(f"varied[{name!r}] is {values!r}; it must be a list of at least one value")
         for value in values:
-            _validate_varied_value(name, value, allowed[name])
+            _validate_varied_value(name, value, allowed_values[name])
         varied[name] = list(values)
     return varied
 
 
 def _replaces_inherited_settings(adapter_class: type[System]) -> bool:
-    """Returns whether an adapter class overrides `settings`, but inherits `varied` from a base class.
+    """Returns whether an adapter class overrides `settings`, but inherits its list of randomized settings (`varied`).
 
-    The inherited `varied` may then name settings that no longer exist.
+    The inherited list may then name settings that no longer exist.
     """
     nearest = next(base for base in adapter_class.__mro__ if {"settings", "varied"} & vars(base).keys())
     return "varied" not in vars(nearest)
 
 
 def _validate_varied_value(name: str, value: object, allowed: Sequence[Any]) -> None:
-    """Raises `DeclarationError` unless `--set` would accept this value of a randomized setting.
+    """Raises `DeclarationError` if a possible value of a randomized setting has the wrong type or is not allowed.
 
-    A run records its chosen values as `--set` options, so that it can be repeated.
+    Each value must be valid for `--set`, because a run records its random choices as `--set` options for replay.
     """
     default = allowed[0]
     if not isinstance(value, bool | int | float | str):

@@ -11,17 +11,17 @@ from typing import Any
 
 
 def choose_setting_values(
-    varied: Mapping[str, Sequence[Any]], seed: int, pinned: Collection[str] = ()
+    candidates_by_setting: Mapping[str, Sequence[Any]], seed: int, fixed_settings: Collection[str] = ()
 ) -> tuple[str, ...]:
-    """Picks a value for each randomized setting, except the `pinned` ones. Returns NAME=VALUE strings.
+    """Picks a value for each randomized setting, except those in `fixed_settings`. Returns NAME=VALUE strings.
 
     Consecutive seeds cover all values. For example, a setting with three values takes each value once in the seeds 1 to
     3, and once more in the seeds 4 to 6. The order is shuffled for each setting and each such block of seeds, so that
     all combinations of values occur.
     """
     options = []
-    for name, values in varied.items():
-        if name in pinned:
+    for name, values in candidates_by_setting.items():
+        if name in fixed_settings:
             continue
         block, position = divmod(seed - 1, len(values))
         order = list(values)

@@ -40,9 +40,10 @@ CURRENT_NAMES = {earlier: current for current, earlier in EARLIER_NAMES.items()}
 
 
 class MemberAlias:
-    """A descriptor that forwards to the definition of `target` in the class `owner`.
+    """A descriptor that gives a second name to the method or attribute `target` of the class `owner`.
 
-    The alias does not forward to `self.<target>`: an override that calls `super()` would then call itself forever.
+    The alias looks `target` up in `owner`, not on the instance. Otherwise, a subclass that overrides `target` and calls
+    the alias through `super()` would recurse forever.
     """
 
     def __init__(self, owner: type, target: str) -> None:
@@ -90,7 +91,7 @@ def copy_attribute_to_alias(adapter: object, name: str, value: object) -> None:
     if current not in ATTRIBUTE_ALIASES or _has_name_conflict(type(adapter), current):
         return
     if inspect.isdatadescriptor(inspect.getattr_static(type(adapter), name, None)):
-        # A property needs no copy: its setter has stored the value, and the alias reads the same property.
+        # The attribute is a property, and both names already use that property. So there is no value to copy.
         return
     other_name = EARLIER_NAMES[current] if name == current else current
     object.__setattr__(adapter, other_name, value)
@@ -108,9 +109,9 @@ def member_name_used_by_adapter(adapter_class: type, name: str) -> str:
 
 
 def _find_definitions(adapter_class: type, current: str) -> list[tuple[type, str]]:
-    """Returns (class, name) wherever a renamed member is defined under its current or its earlier name.
+    """Finds every class in the adapter's hierarchy that defines a renamed member, under its old or its new name.
 
-    The list is in method resolution order, and leaves out generated aliases.
+    Returns (class, name) pairs in method resolution order. Generated aliases are left out.
     """
     return [
         (base, name)
@@ -124,20 +125,20 @@ def _has_name_conflict(adapter_class: type, current: str) -> bool:
     """Returns whether an adapter uses a member's current name and its earlier name for different things."""
     definitions = _find_definitions(adapter_class, current)
     if len({owner for owner, _ in definitions}) < len(definitions):
-        return True  # One class defines both names.
+        return True  # A single class defines both the old and the new name, so they must mean different things.
     defined_names = {name for _, name in definitions}
     for owner, name in definitions:
         value = vars(owner)[name]
         if name in METHOD_ALIASES and value is not None and not callable(getattr(owner, name)):
-            return True  # An attribute such as `is_leader = False` is the adapter's own state, not a method.
+            return True  # The adapter uses the method's name for a plain value, as in `is_leader = False`.
         other_name = EARLIER_NAMES[current] if name == current else current
         inherits_other_name = other_name in defined_names or (owner, name) != definitions[-1]
         if inherits_other_name and _calls_own_method(value, other_name):
-            return True  # As aliases of each other, the two methods would recurse forever.
+            return True  # One method calls the other by name, so making them aliases would cause infinite recursion.
     return False
 
 
 def _calls_own_method(function: object, method_name: str) -> bool:
-    """Returns whether a function seems to call `self.<method_name>`, as opposed to `super().<method_name>`."""
+    """Guesses from a function's bytecode whether it calls `self.<method_name>()`. Calls via `super()` do not count."""
     code = getattr(inspect.unwrap(function), "__code__", None) if callable(function) else None
     return code is not None and method_name in code.co_names and "super" not in code.co_names

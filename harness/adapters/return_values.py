@@ -11,10 +11,11 @@ from collections.abc import Callable, Collection, Mapping
 from types import AsyncGeneratorType, GeneratorType
 from typing import Any, NamedTuple
 
-# The accounts of a bank and their opening balance must match `workloads/bank.py`.
+# These account names and the opening balance must match the bank workload in `workloads/bank.py`.
 ACCOUNTS = tuple(f"account-{number}" for number in range(5))
 OPENING_BALANCE = 100
-# UNACKNOWLEDGED marks a queue message whose acknowledgement may be lost; `checker/models/work_queues.py` reads it.
+# This key marks a queue message that was received, but whose acknowledgement the store did not confirm. The checker
+# reads the marker in `checker/models/work_queues.py`.
 UNACKNOWLEDGED = "unacknowledged"
 MAX_FORMATTED_LENGTH = 80
 
@@ -136,30 +137,31 @@ RESULT_RULES = {
 }
 
 
-def find_result_error(f: str, result: Any, request_value: Any) -> str | None:
-    """Returns what is wrong with the return value of the operation `f`, or None if the value is valid."""
+def find_result_error(operation_name: str, result: Any, request_value: Any) -> str | None:
+    """Returns what is wrong with the return value of the operation `operation_name`, or None if the value is valid."""
     if isinstance(result, (GeneratorType, AsyncGeneratorType)):
         return "returned a generator: it must return its result, not yield it"
-    rule = RESULT_RULES.get(f)
+    rule = RESULT_RULES.get(operation_name)
     if rule is not None and not rule.is_valid(result):
         return f"returned {format_value(result)}; {rule.advice}"
-    if f == "transact":
+    if operation_name == "transact":
         returned_steps = [[_decode_to_str(kind), _decode_to_str(key)] for kind, key, _ in result]
         if returned_steps != [step[:2] for step in request_value]:
             return f"returned {format_value(result)}, but was asked for the steps {format_value(request_value)}"
     return None
 
 
-def normalize_result(f: str, result: Any, request_value: Any) -> Any:
-    """Converts a valid return value of the operation `f` to the form that the history uses."""
-    match f:
-        case "generate":  # An identifier that looks like a number must stay distinct from that number.
+def normalize_result(operation_name: str, result: Any, request_value: Any) -> Any:
+    """Converts a valid return value of the operation `operation_name` to the form that the history uses."""
+    match operation_name:
+        case "generate":  # Do not convert a generated id to an integer: the ids "7" and 7 are different.
             return to_storable_text(result)
         case "total" | "acquire-fenced":
             return int(_decode_to_str(result))
         case "balances":
             return {_decode_to_str(account): int(_decode_to_str(balance)) for account, balance in result.items()}
-        case "transact":  # Only the values of reads come from the adapter. The other steps keep the requested value.
+        # Take the results of read steps from the adapter. Copy the values of write steps from the request.
+        case "transact":
             return [
                 [kind, key, normalize_value(returned_step[2]) if kind == "r" else value]
                 for (kind, key, value), returned_step in zip(request_value, result, strict=True)

@@ -20,7 +20,10 @@ COMMAND_TIMEOUT_SECONDS = 10.0
 
 
 def find_files_in_start_command(choice: AdapterChoice, port: int) -> list[str]:
-    """Returns the files that a node's command line names, or [] if `command` fails without a running cluster."""
+    """Asks the adapter for a node's command line, and returns the existing files that appear in it.
+
+    No cluster is running at this point. Returns [] if the adapter's `command` method fails.
+    """
     with tempfile.TemporaryDirectory(prefix=temp_folder_prefix()) as folder:
         nodes = tuple(
             NodeLocation(f"n{number}", f"127.0.0.{number}", port, f"{folder}/n{number}/data")
@@ -38,7 +41,7 @@ def find_files_in_start_command(choice: AdapterChoice, port: int) -> list[str]:
         finally:
             client_process.close()
             client_process.process.wait(COMMAND_TIMEOUT_SECONDS)
-    # A path may be part of a longer word, such as a shell command, a class path or `--option=PATH`.
+    # Split each argument, because paths may be embedded in a shell command, a Java class path or `--option=PATH`.
     tokens = {token for word in command for token in (word, *re.split(r"[\s:=,'\"]+", word)) if token}
     paths = {shutil.which(token) or token for token in tokens if folder not in token}
     return sorted(path for path in paths if Path(path).is_file())

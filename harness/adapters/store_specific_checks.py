@@ -18,13 +18,13 @@ class FailedAssertion:
     """Describes a node that stopped itself because it had detected a bug in the store."""
 
     message: str  # The message is empty if the node printed no text for the assertion.
-    # `cause` names the safety property that was broken, such as "state-machine-safety", or is "" if that is unknown.
-    # It is stored in the field `part` of the finding.
+    # `cause` names the violated safety property, such as "state-machine-safety", or is "" if that is unknown. The run's
+    # report stores it in the finding's field `part`.
     cause: str = ""
 
 
 class ExtraCheck(StrEnum):
-    """Names a check in `harness/analysis/raft/` that is sound only for stores that opt in."""
+    """Names an optional check in `harness/analysis/raft/`. Stores must opt in, since it is not valid for all stores."""
 
     # RAFT_DISKS compares the Raft logs on the nodes' disks. It needs the built-in store's file format.
     RAFT_DISKS = "raft-disks"
@@ -49,15 +49,15 @@ def find_assertion_in_output(_exit_code: int | None, last_lines: Sequence[str]) 
 
 @dataclass(frozen=True)
 class StoreSpecificChecks:
-    """The store-specific checks and settings of one store. The defaults suit any ordinary adapter."""
+    """Configures the extra checks and the planning of runs for one store. Most stores use the defaults."""
 
-    # `classify_exit` recognizes a failed assertion from the exit code and the last output lines of a node.
-    # It is called only for nodes that no fault has killed.
+    # `classify_exit` takes a node's exit code and last output lines, and returns the failed assertion, if there is one.
+    # It is not called for a node that a fault has killed.
     classify_exit: Callable[[int | None, Sequence[str]], FailedAssertion | None] = find_assertion_in_output
     extra_checks: frozenset[ExtraCheck] = frozenset()
-    # If true, a run's default workloads, faults and timeouts are adapted to what the adapter supports.
+    # If true, the harness adjusts a run's default workloads, faults and timeouts to the adapter's capabilities.
     needs_plan_fitting: bool = True
-    # This advice is shown if a new cluster elects no leader.
+    # The harness prints this hint to the user if a newly started cluster elects no leader.
     no_leader_advice: str | None = (
         "check `is_leader` in the adapter; if the store needs longer, raise `time_scale` in its adapter"
     )

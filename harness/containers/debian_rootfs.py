@@ -43,7 +43,8 @@ EXCLUDED_PATHS = re.compile(
 )
 # With Debian's merged /usr, these top-level directories are symbolic links into /usr.
 USR_MERGED_DIRECTORIES = ("bin", "lib", "lib32", "lib64", "libx32", "sbin")
-# A maintainer script would create links to these Java programs in /usr/bin.
+# This pattern matches Java's executables. Their links in /usr/bin must be added here, because the Debian install
+# scripts that normally create them are not run.
 JVM_PROGRAM_PATH = re.compile(r"usr/lib/jvm/[^/]+/bin/([^/]+)")
 PASSWD_FILE = b"root:x:0:0:root:/root:/bin/sh\nnobody:x:65534:65534:nobody:/:/bin/false\n"
 GROUP_FILE = b"root:x:0:\nnogroup:x:65534:\n"
@@ -103,18 +104,18 @@ def _download_with_dependencies(packages: Sequence[str], apt_options: Sequence[s
     try:
         simulation = _run_apt(apt_options, simulate_install, work_folder)
     except ClusterError:
-        # Packages that only installations need are normally left out, but a Perl library may need their exact version.
-        # So the second try leaves nothing out.
+        # The first try pretends that install-time helper packages are present, to keep them out of the image. That
+        # fails if a Perl library requires their exact version. So try again with all packages included.
         status_file.write_text("", encoding="utf-8")
         simulation = _run_apt(apt_options, simulate_install, work_folder)
-    # With an empty status file, apt downloads the archive's versions and ignores any that are listed as installed.
+    # Empty the dpkg status file before downloading. Otherwise, apt would consider the fake installed versions in it.
     status_file.write_text("", encoding="utf-8")
     needed_packages = [line.split()[1] for line in simulation.splitlines() if line.startswith("Inst ")]
     _run_apt(apt_options, ["download", "-qq", *needed_packages], work_folder / "packages")
 
 
 def _fake_dpkg_status_entry(package: str) -> str:
-    """Returns an entry for dpkg's status file that shows a package as installed, in a version newer than any."""
+    """Returns a dpkg status entry that pretends a package is installed, so that apt does not download it."""
     return (
         f"Package: {package}\nStatus: install ok installed\nVersion: 99999\nArchitecture: all\n"
         "Multi-Arch: allowed\nMaintainer: nobody\nDescription: left out\n\n"

@@ -131,7 +131,8 @@ def _is_owner_dead(labels: dict[str, str]) -> bool:
     except ProcessLookupError:
         return True
     except PermissionError:
-        # The id belongs to another user's process. If /proc hides that process, it may well be the owner.
+        # The pid belongs to a process of another user. If /proc hides that process, assume that the owner is still
+        # alive.
         return bool(format_owner_process_label(int(pid)))
     return True
 
@@ -219,7 +220,10 @@ def _is_subnet_in_use_error(error: APIError) -> bool:
 
 
 def _read_routed_subnets() -> list[ipaddress.IPv4Network]:
-    """Returns the subnets in this machine's routing table. The engine itself avoids only its own networks."""
+    """Returns the subnets in this machine's routing table, which a new container network must not overlap.
+
+    Docker and Podman check only for overlaps with their own networks.
+    """
     try:
         routes = Path("/proc/net/route").read_text(encoding="utf-8").splitlines()[1:]
     except OSError:

@@ -88,7 +88,7 @@ def extract_node_requirements(lock_text: str) -> str:
 
 
 def digest_build_inputs(source_root: Path, requirements: str) -> str:
-    """Returns twelve hexadecimal digits of a hash over everything that determines the content of the image."""
+    """Returns a short hash of the image's inputs: the Dockerfile, the base image, the libraries and the node's code."""
     inputs = [
         ("Dockerfile", DOCKERFILE.read_bytes()),
         ("lock", requirements.encode()),

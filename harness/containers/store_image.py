@@ -31,7 +31,7 @@ from splitbrain.harness.containers.images import (
 PACKAGES_REPOSITORY = "splitbrain-packages"
 DOCKERFILE_REPOSITORY = "splitbrain-built"
 EMPTY_IMAGE_TAG = "splitbrain-empty:1"
-# Disk faults start a node's program through the seccomp launcher, which is a Python script.
+# An image needs Python for disk faults, because a Python script installs the seccomp filter before the store starts.
 LAUNCHER_PACKAGE = "python3"
 
 UNMOUNTED_TOP_FOLDERS = frozenset(

@@ -25,9 +25,9 @@ Result = TypeVar("Result")
 EXIT_TIMEOUT_SECONDS = 10.0
 EVENTS_FILE = "events.jsonl"  # The standard output of a node that writes protocol events goes to this file.
 
-# A node can be started in three ways, which the next constants name.
-# 1. With the build under test.
-# 2. With the second build of an upgrade or a downgrade.
+# The next three constants name the ways in which a node can be started:
+# 1. With the version of the store that is under test.
+# 2. With a second version, to test an upgrade or a downgrade.
 # 3. As a new member, which has an empty data folder and waits to be added to the cluster.
 PRIMARY_BUILD = "as asked"
 OTHER_BUILD = "as the other build"
@@ -35,7 +35,7 @@ JOINING_NODE = "to join"
 
 
 class NodeProgram(msgspec.Struct, frozen=True):
-    """Holds everything that is needed to start a node."""
+    """The command line, environment, address and folder with which a node is started."""
 
     name: str
     address: str
@@ -54,12 +54,12 @@ class NodeRuntime(Protocol):
 
     @property
     def pid(self) -> int:
-        """Returns the host's id of the node's current or last init process, or 0 if there is none or it is hidden."""
+        """Returns the host's pid of the node's latest top-level process, or 0 if there is none or it is hidden."""
         ...
 
     @property
     def is_pid_visible(self) -> bool:
-        """Returns whether `pid` is known to be the node's process on this machine, so that faults may act on it."""
+        """Returns whether the node's pid is valid on this machine, so that faults can safely use it."""
         ...
 
     def set_program(self, program: NodeProgram) -> None:
@@ -115,7 +115,8 @@ class ClusterNode:
         self.is_down = True
         self.program_variant = PRIMARY_BUILD
         self.start_count = 0
-        self.unexpected_exit_at = -math.inf  # The time of the latest unexpected exit is a `time.monotonic` value.
+        # This is the `time.monotonic()` value at which the node last exited unexpectedly.
+        self.unexpected_exit_at = -math.inf
         self._before_start = before_start
         self._faults_allowing_exit: set[str] = set()
         self._faults_excusing_log_errors: set[str] = set()
@@ -130,7 +131,7 @@ class ClusterNode:
 
     @property
     def is_serving(self) -> bool:
-        """Returns whether the node runs and has accepted connections. It may be paused."""
+        """Returns whether the node has accepted a connection since its start, and is still running or paused."""
         return not self.is_down and self.has_served
 
     @property
@@ -149,9 +150,10 @@ class ClusterNode:
         return bool(self._faults_allowing_exit)
 
     def allow_exit(self, fault_id: str, *, excuse_log: bool = True) -> None:
-        """Treats exits of the node as expected until `forbid_exit` is called for the same fault. Faults may overlap.
+        """Stops reporting exits of this node as failures, because the fault `fault_id` may legitimately crash the node.
 
-        With `excuse_log`, the errors that the node logs are not reported either.
+        This lasts until `forbid_exit` has been called for every such fault. With `excuse_log`, errors in the node's log
+        are not reported either.
         """
         self._faults_allowing_exit.add(fault_id)
         if excuse_log:
@@ -163,9 +165,10 @@ class ClusterNode:
         self._faults_excusing_log_errors.discard(fault_id)
 
     def claim_unexpected_exit(self) -> bool:
-        """Marks the node as down if its process has exited, and returns whether no fault explains the exit.
+        """Returns True if the node has just exited and no injected fault explains the exit.
 
-        This is one atomic step. Otherwise a fault could restart the node and call `forbid_exit` in between.
+        Also marks an exited node as down. Both steps happen under one lock. Otherwise, a fault could restart the node
+        and call `forbid_exit` between them.
         """
         with self._lock:
             if self.is_down or self.runtime.exit_status() is None:
@@ -190,7 +193,10 @@ class ClusterNode:
                 self.is_down = False
 
     def restart_unless_replaced(self, pid: int) -> None:
-        """Restarts the node after the exit of process `pid`, unless a fault has done so. Raises `ClusterError`."""
+        """Restarts the node after process `pid` has exited, unless the node was already restarted.
+
+        Raises `ClusterError` if the start fails.
+        """
         with self._lock:
             if self.is_down and self.pid == pid and not self._is_closing:
                 self.start()
@@ -209,7 +215,10 @@ class ClusterNode:
 
     @contextmanager
     def suspend_temporarily(self) -> Iterator[bool]:
-        """Stops the node during a `with` block, and yields whether it is serving. A paused node stays paused."""
+        """Freezes the node with SIGSTOP during a `with` block. Yields whether the node had been accepting connections.
+
+        A node that was already paused stays paused afterwards.
+        """
         with self._lock:
             was_serving, was_up = self.is_serving, self.is_up
             if was_up:
@@ -246,7 +255,10 @@ class ClusterNode:
         return len(data_files)
 
     def call_while_down(self, function: Callable[[], Result]) -> Result | None:
-        """Calls a function while no thread can start the node. Returns None instead if the node has not exited."""
+        """Calls `function` while the node is guaranteed to stay down, and returns its result.
+
+        Returns None without calling `function` if the node is still running.
+        """
         with self._lock:
             if not self.is_down or self.runtime.exit_status() is None:
                 return None
@@ -268,7 +280,10 @@ class ClusterNode:
             return pid
 
     def kill_leftover_processes(self, pid: int) -> None:
-        """Makes the node's init process `pid` kill the processes that its program has left behind, and exit."""
+        """Kills the child processes that remain after the store's main process has exited.
+
+        This sends SIGHUP to the node's supervisor process `pid`, which kills those processes and then exits.
+        """
         with self._lock:
             if pid == self.pid and not self.is_down:
                 self.runtime.send_signal(signal.SIGHUP)
@@ -291,7 +306,7 @@ class ClusterNode:
             return True
 
     def resume(self) -> bool:
-        """Resumes the node with SIGCONT. Returns False if the paused process has been killed or replaced since."""
+        """Resumes a paused node with SIGCONT. Returns False if the node was killed or restarted during the pause."""
         with self._lock:
             is_same_process = bool(self._paused_pid) and self._paused_pid == self.pid and not self.is_down
             self._paused_pid = 0

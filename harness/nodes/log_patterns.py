@@ -20,11 +20,11 @@ class LogPattern:
     # `report` matches the whole error report, from the start of its first line.
     # The regex group `error` is the error message. Without that group, the first line is the message.
     report: re.Pattern[str]
-    # `frame` matches the stack frame in which the error occurred.
-    # The search starts at the regex group `stack` of `report`, or else at the start of the report.
+    # `frame` matches the stack frame in which the error occurred. If `report` has a regex group named `stack`, the
+    # search for the frame starts there. Otherwise, it starts at the report's first line.
     frame: re.Pattern[str] | None
-    # `may_be_deliberate` is true if programs also abort this way on purpose, for example when they cannot start.
-    # A program may also abort because it counts on being restarted.
+    # `may_be_deliberate` is true if this kind of crash is not always a bug. For example, a program may abort on purpose
+    # because it cannot start, or because it expects a supervisor to restart it.
     may_be_deliberate: bool
 
 
@@ -52,7 +52,8 @@ JAVA_FRAME = r"(?m)^\s+at (?!java\.|jdk\.|sun\.)(?:[\w.@-]*/)*(?:\w+\.)*([\w$]+\
 # No input and no fault justifies these Java exceptions, so they count even if the program catches and logs them.
 JAVA_BUGS = "NullPointerException|AssertionError|ClassCastException|ConcurrentModificationException"
 JAVA_LOGGED_BUG = rf"(?:Caused by: )?(?P<error>java\.(?:lang|util)\.(?:{JAVA_BUGS})\b.*)\n\s+at "
-# A parser may catch these Java exceptions on a torn file or message, so they count only if they end a thread.
+# These Java exceptions count as bugs only if they are uncaught. A correct parser may throw and catch them while it
+# reads a truncated file or message.
 JAVA_UNCAUGHT_BUGS = r"\w*IndexOutOfBoundsException|ArithmeticException|NegativeArraySizeException|StackOverflowError"
 
 PYTHON_BUGS = (
@@ -61,8 +62,8 @@ PYTHON_BUGS = (
 )
 PYTHON_STACK = r"Traceback \(most recent call last\):\n(?: .*\n)+"
 PYTHON_CHAIN = r"\n\n(?:During handling of the above exception|The above exception was the direct cause).*\n\n"
-# A program may expect a KeyError, say, and fail for another reason while it handles that. So only the last exception of
-# a chain counts, except that a failed assertion counts anywhere in the chain.
+# In a chain of Python exceptions, only the last one is examined. An earlier exception, such as a KeyError, may have
+# been expected and handled. An AssertionError counts as a bug anywhere in the chain.
 PYTHON_ERROR = rf"AssertionError\b.*|(?:{PYTHON_BUGS})\b.*(?!.*{PYTHON_CHAIN})"
 PYTHON_TRACEBACK = rf"(?:{PYTHON_STACK}\S.*{PYTHON_CHAIN})*?(?P<stack>{PYTHON_STACK})(?P<error>{PYTHON_ERROR})"
 # `PYTHON_FRAME` matches the innermost frame of a Python traceback, which is the last one.

@@ -21,13 +21,13 @@ from splitbrain.harness.nodes.log_patterns import (
     LogPattern,
 )
 
-# A line longer than this is assumed to be stored data, so the default patterns skip it.
-# Only the adapter's own patterns are applied, and only to the start of such a line.
+# The default error patterns skip log lines longer than this, because such lines probably contain stored data. Patterns
+# that the adapter defines are still matched against the start of these lines.
 MAX_LINE_BYTES = 4096
 MAX_REPORT_BYTES = 8192
 MAX_QUOTE_LENGTH = 400
 JAVA_CAUSE_PREFIX = b"Caused by: "
-# A log message and the message of its exception may take this many lines before the stack trace begins.
+# The scanner looks at up to this many lines above a Java stack trace for the log message that introduces it.
 MAX_HEADING_LINES = 5
 ANSI_COLOUR_CODE = re.compile(r"\x1b\[[\d;]*m")
 
@@ -94,15 +94,15 @@ def _find_line_start(content: bytes | mmap.mmap, start: int, position: int) -> i
 
 
 def _is_expected_java_exception(content: bytes | mmap.mmap, start: int, line_start: int) -> bool:
-    """Returns whether a report is a logged Java exception after a line which shows that the program expects it."""
+    """Returns whether a Java exception in a log is harmless, judging by the log message that precedes it."""
     first_bytes = content[line_start : line_start + len(JAVA_CAUSE_PREFIX)]
     if not first_bytes.startswith((b"java.", JAVA_CAUSE_PREFIX)):
         return False
     earlier_lines = _iter_lines_backwards(content, start, line_start)
     if first_bytes != JAVA_CAUSE_PREFIX:
         return EXPECTED_EXCEPTION_HINT.search(_decode_log_text(next(earlier_lines, b""))) is not None
-    # The exceptions that wrap a cause are printed above it. The outermost one is part of a log message or follows one,
-    # and the level of that message shows whether the exception was expected.
+    # This is a "Caused by:" line. Walk up past the wrapping exceptions to the log message that introduces them. That
+    # message's log level shows whether the exception was expected.
     headings = (
         _decode_log_text(line) for line in earlier_lines if not line.startswith((b"\t", b" ", JAVA_CAUSE_PREFIX))
     )

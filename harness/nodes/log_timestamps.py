@@ -22,7 +22,7 @@ from splitbrain.harness.util.units import SECOND
 
 # Each node's folder has this file of log sizes. Its lines are [log path, cluster time in ns, size in bytes].
 LOG_TIMES_FILE = "log-times.jsonl"
-# This cluster event marks the start of the recording. Its field `clock` holds the cluster's clock at that time.
+# The harness emits this event when it starts recording log sizes. The event's field `clock` holds the start time.
 LOG_TIMES_START_EVENT = "notes-begin"
 
 LOG_FILE_NAME = re.compile(r"\blogs?\b|\.(log|out|err)$", re.IGNORECASE)
@@ -32,10 +32,11 @@ BINARY_CHECK_BYTES = 4096
 
 MAX_SEARCHED_DATA_FILES = 2_000
 MAX_LOGS_IN_DATA_FOLDER = 8
-# New log files are also searched for periodically, since a file in a subfolder leaves the data folder's mtime as is.
+# Search for new log files at this interval even if the data folder's mtime is unchanged. Creating a file in a subfolder
+# does not update that mtime.
 PERIODIC_SEARCH_INTERVAL_NS = 2 * SECOND
-# Searching for new log files is slow if a store creates a file for each write.
-# So after each search, the next one waits for this multiple of the time that the search took.
+# Searching for new log files is slow if a store creates a file for each write. To limit the cost, the pause after a
+# search is this many times the search's duration.
 SEARCH_PAUSE_FACTOR = 500
 # The wait between searches for log files is capped, because a busy machine makes a search seem slow.
 MAX_SEARCH_PAUSE_NS = 2 * SECOND
@@ -50,16 +51,16 @@ class LogSizeRecorder:
     """Records the sizes of some nodes' logs over time."""
 
     def __init__(self, folders: Iterable[Path], now_ns: Callable[[], int], *, with_data: bool = True) -> None:
-        """Watches the logs in the nodes' folders. With `with_data`, also watches logs inside their data folders."""
+        """Watches the *.log files in the given node folders. `with_data` adds the logs in their data folders."""
         self._now_ns = now_ns
         self._searches_data_folders = with_data
-        # The paths are strings, because pathlib would take most of the time of `record_sizes`.
+        # Paths are kept as strings, because pathlib is too slow for the frequent polling in `record_sizes`.
         self._log_sizes_by_folder: dict[str, dict[str, int]] = {str(folder): {} for folder in folders}
         self._data_mtimes_ns = dict.fromkeys(self._log_sizes_by_folder, -1)
         self._earliest_search_ns = 0
 
     def record_sizes(self) -> None:
-        """Records the size of each log that has changed. File errors are ignored, because they do not affect a run."""
+        """Records the current time and size of each log file whose size has changed. I/O errors are ignored."""
         now_ns = self._now_ns()
         may_search = now_ns >= self._earliest_search_ns
         must_search = now_ns >= self._earliest_search_ns + PERIODIC_SEARCH_INTERVAL_NS
@@ -78,7 +79,7 @@ class LogSizeRecorder:
                     file.write(lines)
 
     def _search_for_new_logs(self, folder: str, log_sizes: dict[str, int]) -> None:
-        """Adds the new logs of one node to `log_sizes`."""
+        """Finds log files that have appeared in a node's folder, and adds them to `log_sizes` with a size of 0."""
         self._data_mtimes_ns[folder] = _read_data_mtime_ns(folder)
         node_folder = Path(folder)
         logs = list(node_folder.glob("*.log"))
@@ -154,9 +155,9 @@ def read_timestamped_lines(node_folder: Path, since_ns: int, until_ns: int) -> I
 
 
 def _read_lines_with_offsets(log_path: Path) -> Iterator[tuple[int, str]]:
-    """Yields (end offset, text) for each line of a log, or nothing for a binary file.
+    """Yields each line of a log as (byte offset of the line's end, text). Yields nothing for a binary file.
 
-    If the middle of the log was cut out to save space, the offsets still refer to the original file.
+    The harness shortens huge logs by removing their middle. The offsets refer to the file before that removal.
     """
     try:
         content = log_path.read_bytes()

@@ -21,8 +21,8 @@ TAIL_LINES = 20
 QUOTED_LINES = 3
 MAX_LINE_LENGTH = 400
 
-# The lines that `CRASH_LINE` matches announce a crash in Go, Rust, Java, and C or C++. Stack traces of any length
-# may follow such a line, so the whole tail of the log is searched for it.
+# `CRASH_LINE` matches the first line of a crash report from Go, Rust, Java, C or C++. A long stack trace may follow
+# that line, so the search is not limited to the log's last few lines.
 CRASH_LINE = re.compile(
     r"^(panic|fatal error): "
     r"|^thread .* panicked at "
@@ -38,7 +38,10 @@ EXCEPTION_LINE = re.compile(r"(Caused by: )?[\w.$]+(Error|Exception)\b")
 
 
 class OutputSpan(msgspec.Struct, frozen=True):
-    """A byte range of a node's output file to scan for errors: one process wrote it, and no fault explains errors."""
+    """A byte range of a node's output file that should be scanned for errors.
+
+    A single process wrote the range, before any fault that could explain its errors.
+    """
 
     path: Path
     start: int
@@ -55,8 +58,8 @@ class NodeOutput:
         self._earlier_spans: list[OutputSpan] = []
         # The following attributes describe the node's current process.
         self._start_offsets = {STDERR: 0, STDOUT: 0}
-        # For each fault that explains logged errors, this dict has the file offsets from which errors are ignored.
-        # The fault with the earliest offsets comes first.
+        # Errors that a node logs after certain faults are expected. This dict maps each such fault to the sizes of the
+        # output files when the fault began. The earliest fault comes first.
         self._excused_offsets_by_fault: dict[str, dict[str, int]] = {}
         self._has_served = False
 
@@ -80,12 +83,12 @@ class NodeOutput:
             self._excused_offsets_by_fault.setdefault(fault_id, self._read_file_sizes())
 
     def withdraw_excuse(self, fault_id: str) -> None:
-        """Undoes `excuse_errors` for a fault that has not affected the current process after all."""
+        """Reports the node's logged errors again, because the given fault turned out not to affect the node."""
         with self._lock:
             self._excused_offsets_by_fault.pop(fault_id, None)
 
     def unexcused_spans(self) -> list[OutputSpan]:
-        """Returns the byte ranges of the output that must be scanned for errors, because no fault explains them."""
+        """Returns the byte ranges of the node's output to scan for errors. Omits output that a fault may explain."""
         with self._lock:
             return self._earlier_spans + self._unexcused_spans_of_current_process(self._read_file_sizes())
 
@@ -146,10 +149,10 @@ def _looks_like_error(line: str) -> bool:
 
 def find_first_error(lines: Sequence[str]) -> str | None:
     """Returns the line that most probably says why a process exited, or None if no line looks like an error."""
-    # Indented lines belong to stack traces, which must not push the error out of the last lines.
+    # Skip indented lines when taking the log's tail. Otherwise, a long stack trace would hide the error above it.
     unindented = [index for index, line in enumerate(lines) if not line.startswith((" ", "\t"))]
     last = unindented[-TAIL_LINES:]
-    # A Python program may log harmless tracebacks, but a fatal traceback is always the end of its output.
+    # A Python traceback explains the exit only if it ends the output. Earlier tracebacks may be harmless.
     if len(last) >= 2 and lines[last[-2]] == PYTHON_TRACEBACK_HEADING:
         return _join_error_message_lines(lines, last[-1])
     if (crash := next((index for index in unindented if CRASH_LINE.search(lines[index])), None)) is not None:
@@ -159,12 +162,12 @@ def find_first_error(lines: Sequence[str]) -> str | None:
     # A node may log errors that it survives before the fatal one. The fatal error is often followed by an exception.
     with_exception = [index for index in errors if index + 1 < len(lines) and EXCEPTION_LINE.match(lines[index + 1])]
     messages = [_join_error_message_lines(lines, index) for index in fatal or (*with_exception, *errors)]
-    # A node may log network errors about its peers until it exits, so any other error is the more likely cause.
+    # Prefer an error that is not about the network. Nodes routinely log network errors about peers, without exiting.
     return next((message for message in messages if not NETWORK_ERROR.search(message)), next(iter(messages), None))
 
 
 def _join_error_message_lines(lines: Sequence[str], index: int) -> str:
-    """Returns a line together with its continuation: the message of a Rust panic or of a logged exception."""
+    """Returns an error line joined with the lines that complete it, such as the message after a Rust panic line."""
     message = JSON_STACK_TRACE.sub("", lines[index].rstrip())
     following = lines[index + 1] if index + 1 < len(lines) else ""
     if message.endswith(":") or following.lstrip().startswith("what():") or EXCEPTION_LINE.match(following):

@@ -10,13 +10,13 @@ from splitbrain.harness.adapters.builtin.client import StoreClient
 from splitbrain.harness.adapters.builtin.requests import OPERATIONS
 
 PEER_PORT = 7002
-# A node counts as the leader only if a majority has responded to it within this time. For that long, those nodes do not
-# vote for another candidate (Raft thesis, section 4.2.3).
+# A node is reported as the leader only if a majority has responded to it within this many milliseconds. Raft followers
+# refuse to vote for another candidate during that time (Raft thesis, section 4.2.3).
 MIN_LEADERSHIP_MS = 300
 
 
 class Splitbrain(System):
-    """The built-in store. It has no method for each client operation, because `StoreClient` performs all of them."""
+    """The adapter of the built-in Raft store. Client operations are implemented in `StoreClient`, not here."""
 
     port = 7001
     events = True

@@ -39,12 +39,12 @@ PROJECT_ROOT = Path(__file__).resolve().parents[3]
 BUILD_KINDS = (CURRENT.name, "git", "bug", "image")
 # For `--build git:REV`, these folders are extracted from the revision: the node's code and its pinned libraries.
 NODE_FOLDERS = ("raftnode", "requirements")
-# The harness supports these versions of a node's command line, HTTP API and event format, newest last.
-# Wire and disk formats need no entry, because all nodes of a run come from the same build.
+# The harness supports these versions of a node's command line, HTTP API and event format, newest last. The node-to-node
+# protocol and the disk format are not listed, because all nodes of a run come from the same build.
 SUPPORTED_FORMAT_VERSIONS = {"cli": (1, 2), "http": (1,), "events": (1,)}
-# These options make a node write its Raft events. Older nodes (command line version 1) write events without them.
+# These options make a node print its Raft events. Builds with command line version 1 print them by default.
 EVENT_OPTIONS = ("--events", "/dev/stdout")
-# Besides the scenario and the node, the code in these paths determines the course of a simulated run.
+# The simulator's own source code is in these paths. A change to it can change the outcome of a simulated run.
 SIMULATOR_SOURCE_PATHS = (
     "harness/sim",
     "harness/driver",
@@ -54,7 +54,7 @@ SIMULATOR_SOURCE_PATHS = (
     "harness/cluster.py",
     "workloads",
 )
-# If this environment variable is set, it names the git build whose `raftnode` this process has imported.
+# If this process has imported the `raftnode` package from a git revision, this environment variable names that build.
 LOADED_REVISION_VARIABLE = "SPLITBRAIN_LOADED"
 FAILPOINT_ENVIRONMENT = {"RAFTNODE_POINTS": "1"}  # This variable enables the node's failpoints.
 OS_DISPLAY_NAMES = {"Darwin": "macOS"}
@@ -69,10 +69,12 @@ class NodeBuild(msgspec.Struct, frozen=True):
     argv: tuple[str, ...]  # `argv` is the start of a node's command line on this machine. It is empty for an image.
     env: dict[str, str]
     source: Path | None  # `source` is the folder that contains raftnode/, or None for an image.
-    node_options: tuple[str, ...]  # These options of the node are part of the build. They are also the end of `argv`.
-    image: str  # `image` is the id of the image, or "" if an image has to be built from `source`.
-    # A run stores this metadata: `name`, the `digest` of the node's code, its git `revision`, and whether the working
-    # tree is `dirty`. An image has no revision, and its id serves as its digest.
+    # These extra command line options belong to the build. `argv` already ends with them.
+    node_options: tuple[str, ...]
+    image: str  # This is the id of the container image, or "" if no image has been built from `source` yet.
+    # `facts` is saved with each run. It holds the build's `name`, a `digest` of the node's code, the git `revision`,
+    # and whether the working tree is `dirty`. For a container image, the digest is the image id and there is no
+    # revision.
     facts: dict[str, Any]
     event_options: tuple[str, ...] = EVENT_OPTIONS  # These options make a node write its events to standard output.
 
@@ -106,7 +108,7 @@ def require_simulator_build(build: str) -> None:
 
 
 def sim_parameters_required_by_bug(build: str) -> dict[str, Any]:
-    """Returns the simulator parameters that a planted bug needs at fixed values, such as the clock drift.
+    """Returns the simulator parameters, such as the clock drift, that must be fixed to test a planted bug.
 
     A simulated chaos run would otherwise choose these parameters at random.
     """
@@ -115,7 +117,8 @@ def sim_parameters_required_by_bug(build: str) -> dict[str, Any]:
     if bug is None:
         return overrides
     if bug.build.limits.lease_drift:
-        # The clocks must stay within the drift that leases assume. Otherwise a stale read would not be due to the bug.
+        # Keep the clock drift within the bound that leader leases assume. With more drift, even a correct node could
+        # serve stale reads.
         overrides["lease_drift"] = bug.build.limits.lease_drift
     if bug.build.limits.snapshot_entries != Limits().snapshot_entries:
         overrides["compacts"] = True
@@ -123,7 +126,7 @@ def sim_parameters_required_by_bug(build: str) -> dict[str, Any]:
 
 
 def prepare_build_settings(build_name: str, settings: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns the settings from which the built-in adapter starts the nodes of a build.
+    """Returns the command line, environment and image with which the built-in adapter starts a build's nodes.
 
     `settings` has the key `cluster`, and optionally `limits`. Raises the errors of `resolve_build` and
     `add_limits_to_command_line`.
@@ -253,14 +256,14 @@ def _list_python_files(path: Path) -> list[Path]:
 
 
 def simulator_digest() -> str:
-    """Returns a short hash of the code that, besides the node and the scenario, determines a simulated run."""
+    """Returns a short hash of the simulator's source code, excluding the code of the Raft node."""
     return source_digest(PROJECT_ROOT, SIMULATOR_SOURCE_PATHS)
 
 
 def add_limits_to_command_line(build: NodeBuild, limits: Limits) -> NodeBuild:
-    """Returns the build with the option --limits, which sets tuning values such as the snapshot interval.
+    """Returns a copy of the build whose command line passes `limits`, such as the snapshot interval, to the node.
 
-    A value that the build's planted bug sets itself is kept.
+    If the build has a planted bug that needs a specific limit, the bug's value wins.
 
     Raises:
         ClusterError: The node of that revision has no option --limits.
@@ -330,7 +333,9 @@ def _query_node_program(build: NodeBuild, option: str) -> str:
 
 
 def _negotiate_event_options(build_name: str, formats_output: str) -> tuple[str, ...]:
-    """Checks the interface versions that a node prints for --formats. Returns the options that enable its events.
+    """Checks that the harness supports a node's interface versions, given the output of the node's `--formats`.
+
+    Returns the command line options that make this node print its Raft events.
 
     Raises:
         ClusterError: The harness does not support the node's command line, HTTP API or event format.

@@ -15,7 +15,7 @@ from splitbrain.raftnode.attempts import Got, KnownNodes, Try, carry_out
 
 
 class StoreClient(AdapterClient):
-    """Performs the operations of one worker, in a session of its own."""
+    """A client thread that sends operations to the built-in store. Each client opens its own session in the store."""
 
     def __init__(self, group: ClientGroup, requests: Iterator[OperationRequest]) -> None:
         self._session = StoreSession(KnownNodes(group.nodes_by_name), group.home, time.monotonic_ns)
@@ -29,7 +29,8 @@ class StoreClient(AdapterClient):
         node = replace(self._group.nodes_by_name[attempt.node], seconds=attempt.time / SECOND)
         request = attempt.request
         headers = {"Idempotency-Key": request.key} if request.key else {}
-        # Each HTTP request is traced separately, so that `Unreachable` means that this request was never sent.
+        # Start a new trace for each HTTP request. `Unreachable` then means that this one request was never sent,
+        # whatever the operation sent before.
         begin_operation()
         try:
             response = http_request(node, request.method, request.path, request.content, headers)

@@ -19,7 +19,10 @@ MAX_COMMAND_LENGTH = 100
 
 
 def write_log_dump(folder: Path, logs: Iterable[Log]) -> None:
-    """Writes one line `[index, term, command]` for each distinct entry of the logs. Raises `OSError`."""
+    """Writes the entries of all nodes' Raft logs to one file, as lines of the form `[index, term, command]`.
+
+    An entry that several logs share is written once. Raises `OSError`.
+    """
     commands: dict[tuple[int, int], str] = {}
     for log in logs:
         first_index = max(log.base + 1, log.last_index - MAX_ENTRIES_PER_LOG + 1)

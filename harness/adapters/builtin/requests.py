@@ -29,7 +29,8 @@ PAIR_KEY_SUFFIXES = (".a", ".b")
 OPEN_SESSION_REQUEST = HttpRequest("POST", "/sessions")
 OPEN_SESSION_ATTEMPT_TIMEOUT_NS = SECOND
 MAX_CAS_RETRIES = 8  # A read-modify-write operation gives up after losing the race against other clients this often.
-# A held lock with fencing tokens stores this constant instead of a client id, since the token identifies the holder.
+# A lock with fencing tokens stores this placeholder as its holder. No client id is needed, because the token identifies
+# the holder.
 ANONYMOUS_HOLDER = 1
 
 OperationScript = Generator[HttpRequest, Any, Any]
@@ -46,9 +47,10 @@ _encode_json = msgspec.json.encode
 
 
 class OperationRejectedError(Exception):
-    """The operation certainly had no effect, because the state of the store does not allow it.
+    """The operation failed without effect because of the stored data, for example because a lock is held.
 
-    The message becomes the operation's error code. Without a message, the store's last response supplies the error.
+    The exception's message becomes the operation's error code. If the message is empty, the error in the store's last
+    response is used.
     """
 
 
@@ -128,15 +130,16 @@ def _read_key(key: str, _value: Any = None) -> OperationScript:
 
 
 def _read_key_allowing_stale(key: str, _value: Any) -> OperationScript:
-    """Reads from any node's own state, which must be at least as new as everything that this client has seen."""
+    """Reads a key from one node's local state, which may be stale but never older than this client's earlier reads."""
     response = yield HttpRequest("GET", f"{_key_path(key)}?consistency=stale&since={HIGHEST_SEEN_INDEX}")
     return response["value"] if response else None
 
 
 def _read_pair(pair: str, _value: Any) -> OperationScript:
-    """Reads two keys that are always written together, and returns their common value.
+    """Reads two keys that every write sets to the same value, and returns that value.
 
-    If the values differ, returns both as a list, which the checker rejects.
+    If the two values differ, atomicity was violated. Both values are then returned, so that the checker rejects the
+    read.
     """
     response = yield HttpRequest("GET", f"/kv?prefix={quote(pair, safe='')}.")
     values = [item["value"] for item in response["items"]]
@@ -173,7 +176,10 @@ def _append_twice(key: str, element: Any) -> OperationScript:
 
 
 def _take_element_script(index: int) -> ScriptFactory:
-    """Returns a generator function that pops the first (0) or last (-1) element of a list, or None if it is empty."""
+    """Returns a generator function that pops a list's element at `index`: 0 for a queue, or -1 for a stack.
+
+    The generator returns None if the list is empty.
+    """
 
     def take_element(key: str, _value: Any) -> OperationScript:
         for _ in range(MAX_CAS_RETRIES):
@@ -224,7 +230,10 @@ def _acquire_fenced_lock(key: str, _value: Any) -> OperationScript:
 
 
 def _reentrant_lock_script(depth_change: int) -> ScriptFactory:
-    """Returns a generator function that acquires (+1) or releases (-1) a reentrant lock, stored as [holder, depth]."""
+    """Returns a generator function that acquires or releases a reentrant lock.
+
+    `depth_change` is +1 to acquire, or -1 to release. The lock's key stores [holder, depth].
+    """
 
     def change_lock_depth(key: str, holder: Any) -> OperationScript:
         old_state = yield from _read_key(key)
@@ -305,7 +314,7 @@ OPERATIONS = frozenset(REQUESTS)
 
 
 def parse_response(node: str, status: int, content: bytes) -> Got:
-    """Decodes an HTTP response. A transaction whose conditions did not hold becomes a definite error."""
+    """Decodes an HTTP response. If a transaction's conditions were false, reports that it certainly had no effect."""
     response = understood(node, status, content)
     if response.status == STATUS_OK and response.body.get("succeeded") is False:
         return Got(node, STATUS_REJECTED, "conditions-failed", definite=True, body=response.body)
@@ -313,7 +322,7 @@ def parse_response(node: str, status: int, content: bytes) -> Got:
 
 
 def _mark_as_without_effect(attempts: Sequence[Got]) -> list[Got]:
-    """Marks attempts as unable to have applied the update, because they only prepared it (opened a session, say)."""
+    """Marks requests as certainly without effect on the data, such as the requests that open a session."""
     return [msgspec.structs.replace(attempt, sent=False, definite=attempt.status > 0) for attempt in attempts]
 
 
@@ -325,23 +334,24 @@ def _to_operation_attempts(attempts: Sequence[Got]) -> tuple[OperationAttempt, .
 
 
 def _has_regular_result(attempts: Sequence[Got], *, is_get: bool) -> bool:
-    """Returns whether a request has succeeded, or has certainly failed only because of the stored data.
+    """Returns whether the operation can continue after a request, because the request's outcome is known.
 
-    A compare-and-set mismatch is such a failure. In both cases, the operation can go on to its next step.
+    That is so if the request succeeded, or if it certainly failed because of the stored value (a compare-and-set
+    mismatch, for example).
     """
     if not attempts:
         return False
     if attempts[-1].status == STATUS_OK:
         return True
-    # A mismatch proves nothing if an earlier attempt of the same update may have changed the value itself.
+    # A compare-and-set mismatch on a retry is ambiguous: an earlier attempt may have succeeded and changed the value.
     return attempts[-1].error in STATE_MISMATCH_ERRORS and (is_get or all(attempt.harmless for attempt in attempts))
 
 
 class StoreSession(Asker):
-    """One client of the built-in store, with its known leader, its session, and the highest log index it has seen."""
+    """The state of one client of the built-in store: the leader, the session id, and the highest log index seen."""
 
     def __init__(self, nodes: KnownNodes, home: str, clock: Callable[[], int]) -> None:
-        """Creates a client. Reads go to the node `home`. Updates go to the leader, or to `home` if none is known."""
+        """Creates a client that sends reads to the node `home`. Updates go to the leader, if the client knows it."""
         super().__init__(nodes, clock)
         self._home = home
         self._session_id = ""
@@ -349,9 +359,9 @@ class StoreSession(Asker):
         self._highest_seen_index = 1
 
     def plan_operation(self, request: OperationRequest) -> Plan[tuple[OperationAttempt, ...]]:
-        """Returns a generator that sends an operation's requests, and finally returns the attempts that it made.
+        """Yields the HTTP requests that perform one operation, for the caller to send.
 
-        The last attempt carries the operation's result.
+        The generator's return value lists all attempts. The last attempt carries the operation's result.
         """
         deadline_ns = self.clock() + request.deadline_ns
         is_update = request.f not in READ_OPERATIONS
@@ -389,13 +399,18 @@ class StoreSession(Asker):
             if _has_regular_result(new_attempts, is_get=is_get):
                 response = attempts.pop()
             elif not is_resend:
-                # A failed resend does not end the operation, because the original request has succeeded already.
+                # A failed request ends the operation. The exception is a deliberate duplicate of a request that has
+                # already succeeded.
                 return _to_operation_attempts(attempts)
 
     def _send_request(
         self, http_request: HttpRequest, operation: OperationRequest, deadline_ns: int, *, is_resend: bool
     ) -> Plan[list[Got]]:
-        """Sends one request of an operation. An update gets the next sequence number, unless it is a resend."""
+        """Sends one HTTP request of an operation, with retries.
+
+        An update carries a sequence number, by which the store detects duplicates. A deliberate duplicate (`is_resend`)
+        reuses the previous number.
+        """
         idempotency_key, first_node = "", self._home
         if http_request.method != "GET":
             if not is_resend:

@@ -172,9 +172,10 @@ class Maelstrom(System):
         return [offset, int(message)]
 
     def poll(self, node: Node, key: str, start: str = "") -> Any:
-        """Returns the next messages after this client's last poll, or all messages from the offset `start` on.
+        """Returns new messages from a Kafka-style log, continuing where this client's last poll ended.
 
-        A client's first poll starts at the committed offset.
+        A client's first poll starts at the committed offset. If `start` is given, returns all messages from that offset
+        on.
         """
         log = str(key_number(key))
         next_offsets = self._thread_state.__dict__.setdefault("next_offsets", {})
@@ -245,9 +246,10 @@ class Maelstrom(System):
         raise TimeoutError
 
     def call(self, node: Node, kind: str, result_field: str = "", /, *types: type, **fields: Any) -> Any:
-        """Sends a request of type `kind`, and returns `result_field` of the response, which must have one of `types`.
+        """Sends a Maelstrom request of type `kind`, and returns the field `result_field` of the response.
 
-        Raises `Refused` or `Unreachable` if the request did not take effect, and other errors if that is unknown.
+        `types` lists the allowed Python types of that field. Raises `Refused` or `Unreachable` if the request did not
+        take effect. Any other exception means that the outcome is unknown.
         """
         response = self._exchange_message(node, {"type": kind, "msg_id": next(self._msg_ids[node.client]), **fields})
         if response.get("type") == "error":

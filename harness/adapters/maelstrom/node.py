@@ -29,7 +29,8 @@ MAX_UNREAD_STDIN_BYTES = 1 << 26
 MAX_LOGGED_FIELD_LENGTH = 400
 MAX_MESSAGE_LOG_BYTES = 200 << 20
 MSG_ID_FIELDS = frozenset({"msg_id", "in_reply_to"})
-HARNESS_CLIENT = "c0"  # The harness sends `init`, `topology` and its first probe under this client name.
+# The harness uses this Maelstrom client id for its own setup messages, such as `init` and `topology`.
+HARNESS_CLIENT = "c0"
 INIT_MSG_ID = 1
 TOPOLOGY_MSG_ID = 2
 SERVICE_NAMES = ("lin-kv", "seq-kv", "lww-kv", "lin-tso")
@@ -47,7 +48,7 @@ class MessageLog:
         self._remaining_bytes = MAX_MESSAGE_LOG_BYTES
 
     def record_sent(self, message: Mapping[str, Any], **extra_fields: str) -> int:
-        """Logs an outgoing message. Returns the time in nanoseconds, which together with the sender identifies it."""
+        """Logs an outgoing message, and returns its timestamp in ns. Sender and timestamp identify a message."""
         now_ns = time.monotonic_ns()
         body = {name: _truncate_field(value) for name, value in message["body"].items()}
         # Nodes may use any JSON value as a message id, but the report needs hashable ids to match replies.
@@ -131,7 +132,8 @@ class PeerLink:
                 continue
             connection = writer.get_extra_info("socket")
             if connection.family == socket.AF_INET:
-                # Without this timeout, the kernel would retransmit data that a partition has blocked for minutes.
+                # Limit retransmissions. By default, TCP retransmits for minutes, and would deliver very old messages
+                # after a partition.
                 connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, round(MESSAGE_TTL_SECONDS * 1000))
             self._receive_task = asyncio.create_task(self._receive_replies(reader, writer))
             return writer
@@ -145,7 +147,7 @@ class MaelstromRelay:
         self._program_stdin = program_stdin
         self._name: str = settings["name"]
         self._message_log = MessageLog(sys.stdout.fileno())
-        # A reply goes back over the connection on which its recipient's latest message arrived.
+        # This dict maps each sender to the connection of its latest message. Replies to the sender use that connection.
         self._reply_connections: dict[str, asyncio.StreamWriter] = {}
         self._client_connections: dict[str, asyncio.StreamWriter] = {}
         self._links: dict[str, PeerLink] = {}
@@ -195,7 +197,8 @@ class MaelstromRelay:
                 if time.monotonic_ns() - message["sent"] > ttl_seconds * 1e9:
                     continue
                 if message["dest"] != self._name:
-                    # This node has forwarded a client's request, and another node is replying directly to that client.
+                    # The message is a peer's reply to one of this node's clients, whose request was forwarded. Pass it
+                    # on.
                     _send_reply(self._client_connections, message)
                     continue
                 self._reply_connections[message["src"]] = writer

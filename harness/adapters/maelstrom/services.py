@@ -61,11 +61,11 @@ def _error_body(code: int, text: str) -> Body:
 
 
 class SequentialKv:
-    """Maelstrom's sequentially consistent key-value service `seq-kv`. With only one state, it is `lin-kv`.
+    """Implements Maelstrom's sequentially consistent key-value service, `seq-kv`.
 
-    The service keeps several recent states. A request that changes nothing, such as a read, may be served from an old
-    state. But a sender never sees an older state than it has seen before. A write also changes nothing if the old state
-    already has the written value.
+    The service keeps `state_count` recent versions of its data, and may serve a read from any of them. A client never
+    sees an older version than it has seen before. A write of a value that the chosen version already has is treated
+    like a read. With a `state_count` of 1, the service is linearizable (`lin-kv`).
     """
 
     def __init__(self, rng: Random, state_count: int = SEQ_KV_STATE_COUNT) -> None:
@@ -79,7 +79,8 @@ class SequentialKv:
         version = self._rng.randint(oldest_version, self._newest_version)
         old_state = self._states[version - self._newest_version - 1]
         new_state, response = apply_kv_request(old_state, request)
-        if new_state != old_state:  # An update always applies to the newest state.
+        # The request changes data, so it must run against the newest state instead of an old one.
+        if new_state != old_state:
             new_state, response = apply_kv_request(self._states[-1], request)
             if new_state != self._states[-1]:
                 self._states.append(new_state)

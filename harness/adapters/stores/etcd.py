@@ -20,13 +20,13 @@ from splitbrain.harness.adapters.store_program import resolve_program
 PEER_PORT = 2380
 TRIES = 100  # An append makes at most this many attempts if other clients keep changing the list.
 LEASE_SECONDS = 2
-LOCK_SECONDS = 10.0  # A client that holds or requests a lock waits this long, which outlasts a pause of its node.
+LOCK_SECONDS = 10.0  # Lock operations use this long timeout, so that they keep waiting while a fault pauses their node.
 DEFAULTS: Mapping[str, Any] = {
     "program": "etcd",
     # The following settings are passed only if they are set, because etcd's own defaults differ between releases.
     "snapshot_count": 0,  # etcd takes a snapshot after this many log entries.
     "catchup_entries": 0,  # This many entries stay in the log after a snapshot. etcd 3.4 always keeps 5000.
-    "batch_limit": 0,  # A transaction on the database file has at most this many updates.
+    "batch_limit": 0,  # etcd commits to its database file after at most this many updates.
     "batch_interval": "",  # etcd commits to the database file at least this often, for example "100ms".
     "compaction_batch_limit": 0,  # A compaction removes at most this many revisions in one transaction.
     "pre_vote": ("", "true", "false"),
@@ -75,9 +75,9 @@ class Etcd(System):
     maintenance: Sequence[str] = ("compact", "defragment", "download_snapshot", "move_leader")
 
     def __init_subclass__(cls) -> None:
-        """Stops randomizing etcd's settings in a subclass that overrides `prepare` or `environment`.
+        """Turns off the randomization of settings for subclasses that override `prepare` or `environment`.
 
-        Those two members pass the settings to etcd, so the random values might have no effect.
+        This adapter passes its settings to etcd through those two members. An override might ignore the settings.
         """
         super().__init_subclass__()
         if "varied" not in vars(cls) and ("prepare" in vars(cls) or callable(cls.environment)):
@@ -184,7 +184,7 @@ class Etcd(System):
         return True
 
     def swap(self, node: Node, key: str, met: Mapping[str, str], value: str) -> bool:
-        """Writes the value if the etcd comparison in `met` is true for the key. Returns whether the write happened."""
+        """Writes `value` if the key meets the etcd condition `met`. Returns whether the value was written."""
         compare = {"key": to_base64(key), "result": "EQUAL", **met}
         put = {"requestPut": {"key": to_base64(key), "value": to_base64(value)}}
         return bool(self.call(node, "kv/txn", {"compare": [compare], "success": [put]}).get("succeeded"))
@@ -204,9 +204,12 @@ class EtcdSerializable(Etcd):
 
 
 class EtcdLock(Etcd):
-    """Updates lists under etcd's lock without a fencing token, although a lease may expire while its holder pauses."""
+    """Protects list updates with etcd's lock, without a fencing token.
 
-    # Faults last this many times longer than usual, so that a paused node outlasts the lease of a lock.
+    This is unsafe: the lock's lease may expire while its holder is paused.
+    """
+
+    # Make faults 2.5 times as long as usual, so that a lock's lease expires while a node is paused.
     time_scale = 2.5
 
     def append(self, node: Node, key: str, element: str) -> None:

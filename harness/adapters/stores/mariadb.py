@@ -24,8 +24,8 @@ PROVIDER = "/usr/lib/galera/libgalera_smm.so"
 CONFLICTS = {ER.LOCK_DEADLOCK, ER.CHECKREAD}
 JOIN_SECONDS = 90
 
-# At the first start, all nodes get the same empty data and the same saved Galera membership ("view").
-# The nodes then behave as if they had been killed together, so none needs a state transfer.
+# This script starts a node. On the first start, every node gets the same empty database and the same saved Galera
+# membership. The cluster then looks as if it had crashed as a whole, so no node needs a state transfer.
 # After a kill, the script recovers the replication position from InnoDB, as Debian's service does.
 START = r"""
 server="mariadbd --defaults-file=$PWD/my.cnf"
@@ -63,8 +63,9 @@ class MariaDB(System):
     time_scale = 5.0  # Galera considers a silent node dead after five seconds.
     settings: Mapping[str, Any] = {
         "flush": (1, 0, 2),  # This setting is innodb_flush_log_at_trx_commit.
-        "snapshot": ("default", "OFF", "ON"),  # This is innodb_snapshot_isolation, which is ON by default since 11.6.2.
-        "sync": 0,  # This setting is wsrep_sync_wait.
+        # This sets MariaDB's innodb_snapshot_isolation, which is ON by default since version 11.6.2.
+        "snapshot": ("default", "OFF", "ON"),
+        "sync": 0,  # This sets Galera's wsrep_sync_wait. With 0, reads do not wait for replication and may be stale.
         "isolation": ("REPEATABLE-READ", "READ-COMMITTED", "SERIALIZABLE"),
     }
 
@@ -105,7 +106,8 @@ class MariaDB(System):
             "wsrep_sst_auth": "root:",
             "wsrep_sync_wait": self.settings["sync"],
         }
-        # The default depends on the version, and servers before 10.6.18, 10.11.8 and 11.4.2 reject the variable.
+        # Set innodb_snapshot_isolation only on request, because servers before 10.6.18, 10.11.8 and 11.4.2 reject it.
+        # Its default depends on the version.
         if self.settings["snapshot"] != "default":
             settings["innodb_snapshot_isolation"] = self.settings["snapshot"]
         lines = "\n".join(f"{name} = {value}" for name, value in settings.items())
@@ -127,7 +129,8 @@ class MariaDB(System):
             if time.monotonic() > deadline:
                 raise TimeoutError(f"not all nodes have joined after {JOIN_SECONDS} s")
             time.sleep(0.2)
-        for node in nodes:  # Running the statements on every node ensures that every node has applied them.
+        # Create the table through every node, so that no node is still missing it when the test starts.
+        for node in nodes:
             with self.connect(node, ()) as client:
                 self.run(client, "create database if not exists test")
                 self.run(client, "create table if not exists test.kv (k varchar(100) primary key, v longtext)")
@@ -186,15 +189,15 @@ class MariaDB(System):
                 return cursor.execute(statement, values), cursor.fetchone() if cursor.description else None
             except pymysql.MySQLError as error:
                 code = error.args[0] if error.args else 0
-                # Galera also reports a deadlock if it loses the group while it replicates a transaction that was
-                # aborted locally. The other nodes may have committed that transaction, so its outcome is unknown.
+                # A deadlock error normally means a rollback. But Galera also reports a deadlock if the node loses its
+                # quorum while it replicates a transaction. The other nodes may have committed that transaction, so the
+                # outcome is unknown.
                 if code == ER.LOCK_DEADLOCK and self.has_left_primary_component(client):
                     raise
                 if code in CONFLICTS:
                     raise RolledBack(error) from error
-                if (
-                    code == ER.UNKNOWN_COM_ERROR
-                ):  # Galera reports this code if the node is outside the primary component.
+                # Galera rejects statements with this error code if the node is not part of a quorum.
+                if code == ER.UNKNOWN_COM_ERROR:
                     raise NotDone(error) from error
                 raise
 

@@ -48,7 +48,8 @@ DEFAULTS: Mapping[str, Any] = {
     "compression": ("none", "s2"),  # JetStream compresses a stream's files. NATS 2.9 ignores this setting.
 }
 FILLER = bytes(1_000_000)  # A filler message is just below NATS's limit on the message size.
-FILLER_COUNT = 9  # This many filler messages overflow one file of a stream, which holds up to 8 MB.
+# JetStream starts a new file for a stream after at most 8 MB. This many filler messages force it to do so.
+FILLER_COUNT = 9
 
 Successors = dict[int, Mapping[str, Any] | None]
 
@@ -116,7 +117,7 @@ async def retry_until(deadline: float, request: Callable[[], Awaitable[None]]) -
 
 
 class Connected(NamedTuple):
-    """A client's connection together with its handle of the bucket."""
+    """A client's NATS connection, and the key-value bucket that was opened over that connection."""
 
     connection: Client
     bucket: KeyValue
@@ -150,8 +151,8 @@ class Nats(System):
             self.survives_power_cuts = True
         if self.settings.get("node_count") == 1:
             self.time_scale = 1.0  # A single node never has to elect a leader.
-            # With one node, all clients share one process, and have no other node to try.
-            # On a busy machine, short timeouts would make that process spend all its time on reconnecting.
+            # In a cluster of one node, all clients run in one process and cannot fail over. Use a longer timeout,
+            # because on a busy machine that process would otherwise spend all its time reconnecting.
             self.client_timeout_seconds = 3.0
         return resolve_program(self.settings)
 
@@ -228,8 +229,8 @@ class Nats(System):
             await call_api(connection, f"STREAM.PURGE.{self.stream_name}", {"filter": self.filler_subject})
 
     async def dial(self, node: Node) -> Client:
-        # Despite `allow_reconnect=False`, nats-py retries the first connect for two minutes.
-        # The lowest limit for those retries is 1, because nats-py treats 0 as "unlimited".
+        # nats-py retries the initial connection for two minutes, even with `allow_reconnect=False`. So limit it to one
+        # retry. A limit of 0 would mean "unlimited".
         return await nats.connect(
             f"nats://{node.address}", allow_reconnect=False, max_reconnect_attempts=1, reconnect_time_wait=0
         )
@@ -284,7 +285,10 @@ class NatsStream(Nats):
 
     @cached_property
     def last_starts(self) -> dict[str, list[int]]:
-        """Maps each key to the sequence numbers that its last read requested. The next read requests them together."""
+        """Caches, for each list, the message sequence numbers that the last read had to request one by one.
+
+        The next read of that list requests all of them at once, which is faster.
+        """
         return {}
 
     async def create(self, stream: JetStreamContext, replicas: int) -> None:
@@ -310,7 +314,8 @@ class NatsStream(Nats):
             elements.append(base64.b64decode(message["data"]).decode())
             starts.append(message["seq"] + 1)
             if starts[-1] not in successors:
-                # The progress is saved before each request, so that a read that times out still speeds up the next one.
+                # Cache the sequence numbers found so far. Even if this read times out, the next read can then reuse
+                # them.
                 self.last_starts[key] = list(starts)
                 successors |= await find_next_messages(client, self.stream_name, subject, starts[-1:])
         return elements

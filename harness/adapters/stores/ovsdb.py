@@ -29,11 +29,10 @@ class OvsdbConnection:
         self.close = self.socket.close
 
     def ask(self, database: str, *steps: object) -> list[Any]:
-        """Runs the steps as one transaction, and returns the result of each step."""
+        """Sends OVSDB operations to the server as one transaction, and returns the result of each operation."""
         self.send(method="transact", params=[database, *steps], id=0)
-        while "method" in (
-            message := self.receive()
-        ):  # A request from the server is a keep-alive, which needs an echo.
+        # The server may send keep-alive requests before the response. The client must echo them.
+        while "method" in (message := self.receive()):
             self.send(result=message["params"], error=None, id=message["id"])
         if message.get("error"):
             raise OSError(f"the server responded with {json.dumps(message['error'])}")
@@ -61,7 +60,7 @@ class OvsdbConnection:
                 raise NotDone(result["error"], final=True)
 
     def says(self, what: str) -> bool:
-        """Returns a boolean from the server's status: whether it is the "leader", or is "connected" to a majority."""
+        """Returns a flag from the server's status table. `what` is "leader", or "connected" (to a majority)."""
         rows = self.select("_Server", table="Database", where=[["name", "==", "Test"]], columns=[what])
         return any(row[what] for row in rows)
 
@@ -161,7 +160,10 @@ class Ovsdb(System):
         client.change(insert_step(key, element))
 
     def members(self, client: OvsdbConnection, key: str) -> list[str]:
-        """Returns the values of a key. Checks the leadership afterwards, since a deposed leader may have stale rows."""
+        """Returns the values that are stored under a key.
+
+        Raises `NotDone` if the server is no longer the leader after the read, because the values may then be stale.
+        """
         columns = ["value", "_uuid"]  # Without `_uuid`, the server would merge rows that have the same value.
         rows = client.select("Test", **rows_with_key(key), columns=columns)
         if not client.says("leader"):

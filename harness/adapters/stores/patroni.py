@@ -94,7 +94,7 @@ class Patroni(System):
         return int(status.get("timeline") or 0)  # A primary whose PostgreSQL is not running reports no timeline.
 
     def begin(self, nodes: Sequence[Node]) -> None:
-        """Creates the tables, and waits until all replicas follow."""
+        """Creates the tables, and waits until all replicas are streaming from the primary."""
         with self.connect(nodes[0], nodes) as client:
             client.execute("create table if not exists registers (key text primary key, value text)")
             client.execute("create table if not exists lists (key text primary key, elements text[])")

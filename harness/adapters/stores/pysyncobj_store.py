@@ -26,12 +26,12 @@ SNAPSHOT_ENTRIES = 5000  # By default, PySyncObj takes a snapshot after this man
 
 
 class PySyncObj(System):
-    """Reads use the node's local object, as in the library's examples. They are still checked for linearizability."""
+    """The adapter for PySyncObj with local reads, as in the library's examples. It is checked for linearizability."""
 
     port = CLIENT_PORT
     time_scale = 2.0  # An election takes more than a second.
     survives_power_cuts = False  # PySyncObj syncs neither its journal nor its snapshots.
-    # The nodes run this same file, so they need the adapter's libraries too.
+    # Each node runs this file as a script, so pass on the module path that contains the PySyncObj library.
     environment: Mapping[str, str] = {"PYTHONPATH": os.pathsep.join(sys.path)}
     # `snapshot_entries` sets PySyncObj's option logCompactionMinEntries.
     settings: Mapping[str, Any] = {"snapshot_entries": SNAPSHOT_ENTRIES}
@@ -88,10 +88,10 @@ class PySyncObjLogged(PySyncObj):
 
 
 class Store(SyncObjConsumer):  # type: ignore[misc]
-    """The replicated state. Every node executes the `@replicated` methods in the order of the log.
+    """The replicated key-value state. Every node executes the `@replicated` methods in the order of the Raft log.
 
-    This is a consumer rather than a subclass of SyncObj, whose constructor starts the thread that loads the snapshot
-    and applies the log. State that a subclass creates after that constructor would race with the thread.
+    This class extends SyncObjConsumer rather than SyncObj to avoid a race. SyncObj's constructor starts a thread that
+    applies the log, before a subclass could initialize its own attributes.
     """
 
     def __init__(self) -> None:

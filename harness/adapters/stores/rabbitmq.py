@@ -21,15 +21,16 @@ HEARTBEAT_SECONDS = 5  # RabbitMQ recommends no shorter heartbeat interval.
 # "unlimited", but 3.x rejects negative limits.
 QUEUE_ARGUMENTS = {"x-queue-type": "quorum", "x-delivery-limit": 2**31 - 1}
 
-# A shell script finds the server, because in a container only the node sees the installation. The script bypasses
-# Debian's wrapper in /usr/sbin, which switches to the user rabbitmq and drops the environment.
+# This shell script locates the RabbitMQ server. It runs on the node, because the harness cannot see files inside a
+# container. It skips Debian's wrapper in /usr/sbin, which switches to the user rabbitmq and clears the environment.
 FIND_SERVER = """
 server=$(command -v "rabbitmq-server")
 case $server in
   "" | /usr/sbin/* | /sbin/*) server=/usr/lib/rabbitmq/bin/rabbitmq-server ;;
 esac
 """
-# `rabbitmqctl version` would start an Erlang VM, and write a cookie into the user's home folder.
+# This script reads the version from a plugin's file name. It avoids `rabbitmqctl version`, which would start an Erlang
+# VM and write a cookie file into the user's home folder.
 PRINT_VERSION = r"""
 ls "$(dirname "$(readlink -f "$server")")/../plugins" | sed -n 's/^rabbit_common-\([0-9.]*[0-9]\).*/RabbitMQ \1/p'
 """
@@ -46,7 +47,8 @@ class RabbitMQ(System):
     packages = ("rabbitmq-server",)
     time_scale = 6.0
     settings: Mapping[str, Any] = {
-        # RabbitMQ's own default is ignore. Its production checklist recommends pause_minority.
+        # The default here is "pause_minority", as RabbitMQ's production checklist recommends. RabbitMQ itself defaults
+        # to "ignore".
         "partition_handling": ("pause_minority", "ignore", "autoheal"),
     }
 
@@ -63,7 +65,7 @@ class RabbitMQ(System):
             "RABBITMQ_LOG_BASE": str(node.data),
             "RABBITMQ_LOGS": "-",
             "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": "+S 1:1 +sbwt none",
-            # With this variable, the start script execs the server instead of running it as a child process.
+            # This variable makes RabbitMQ's start script exec the server, instead of running it as a child process.
             "RUNNING_UNDER_SYSTEMD": "true",
         }
 

@@ -60,7 +60,7 @@ class RedisSentinel(System):
             f"sentinel monitor store {first.host} {self.port} {len(nodes) // 2 + 1}",
             "sentinel down-after-milliseconds store 1000",
             "sentinel failover-timeout store 3000",
-            # Without this list, a sentinel would discover the replicas only after ten seconds.
+            # List the replicas explicitly. Otherwise, a sentinel would take ten seconds to discover them.
             *[f"sentinel known-replica store {member.host} {self.port}" for member in nodes[1:]],
         ]
         (node.data / "sentinel.conf").write_text("\n".join([*sentinel_settings, ""]))
@@ -123,7 +123,7 @@ class RedisSentinel(System):
 
 
 class RedisMinReplicas(RedisSentinel):
-    """Redis with the usual advice against lost writes: a primary refuses writes after a second without replicas."""
+    """Redis with `min-replicas-to-write`: a primary rejects writes once it has had no replica for a second."""
 
     server_settings = (*RedisSentinel.server_settings, "min-replicas-to-write 1", "min-replicas-max-lag 1")
 

@@ -28,7 +28,7 @@ JARS = f"/usr/share/java/zookeeper.jar:{LOGGER_JAR}"
 FLAGS = (
     "-Xmx128m",
     "-Dorg.slf4j.simpleLogger.showDateTime=true",
-    # Faults restart servers all the time, and the following flags make the JVM start faster.
+    # The following flags make the JVM start faster, which matters because faults restart servers often.
     "-XX:TieredStopAtLevel=1",
     "-XX:+UseSerialGC",
     "-XX:-UsePerfData",
@@ -37,20 +37,21 @@ FLAGS = (
 SESSION_SECONDS = 4.0
 PROBE_INTERVAL_SECONDS = 0.1
 PROBE_LOCKS: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)  # Each server's address has one lock.
-# This znode has a child for each register. The child's version counts how often the register has been deleted.
+# The adapter counts the deletions of each register under this znode. The count is the version of a child znode.
 DELETIONS = "/deletions"
 DEFAULTS: Mapping[str, Any] = {
     "home": "",  # This is the folder of an unpacked release or Debian package. "" selects the installed ZooKeeper.
-    # A server takes a snapshot and starts a new log every `snap_count` / 2 to `snap_count` transactions.
+    # A server takes a snapshot and starts a new log after a random number of transactions between `snap_count` / 2 and
+    # `snap_count`.
     "snap_count": 100_000,
     "prealloc_kb": 65_536,  # A transaction log grows in steps of this size.
     # A follower gets a snapshot if its missing log entries exceed this fraction of the snapshot's size.
     # With -1, the leader always sends a snapshot.
     "snapshot_size_factor": 0.33,
     "snapshot_compression": ("none", "gz"),
-    # If `purge_hours` is above 0, a starting server also removes all but three snapshots, and their logs.
-    # Chaos runs do not turn purging on, because ZooKeeper does not sync its periodic snapshots.
-    # With a small `snap_count`, a power cut could then destroy all three remaining snapshots.
+    # If `purge_hours` is above 0, a starting server also deletes all but three snapshots, and their logs.
+    # This setting is not randomized, because ZooKeeper does not fsync its periodic snapshots. With purging and a small
+    # `snap_count`, a power cut could destroy all three remaining snapshots.
     "purge_hours": 0,
 }
 CONFIG_KEYS = {
@@ -68,7 +69,8 @@ def class_path_of(home: Path) -> str:
         return f"{home}/lib/*"
     for folder in (home / "usr/share/java", home):
         if (folder / "zookeeper.jar").is_file():
-            # The manifest of Debian's zookeeper.jar names the installed zookeeper-jute.jar, so this one goes first.
+            # Put this folder's zookeeper-jute.jar first. Otherwise, the manifest of Debian's zookeeper.jar would load
+            # the system-wide copy.
             return f"{folder}/zookeeper-jute.jar:{folder}/zookeeper.jar:{LOGGER_JAR}"
     raise UsageError(f"--set home: {home} has no lib/zookeeper-*.jar, usr/share/java/zookeeper.jar or zookeeper.jar")
 
@@ -81,9 +83,10 @@ def read_status(node: Node) -> dict[str, str]:
 
 
 def await_quorum(node: Node, deadline: float) -> None:
-    """Waits until the server accepts sessions. Raises `TimeoutError`.
+    """Waits until a ZooKeeper server has joined a quorum and accepts sessions. Raises `TimeoutError`.
 
-    Clients take turns to ask. If each of them tried to open a session, the refusals would slow down the server's start.
+    Only one client at a time polls the server's status. If all clients kept trying to open sessions, they would slow
+    down the server's start.
     """
     lock = PROBE_LOCKS[node.address]
     if lock.acquire(timeout=node.seconds):
@@ -114,11 +117,11 @@ def count_deletions(client: KazooClient, key: str) -> int:
 
 
 class ZooKeeperClient(KazooClient):  # type: ignore[misc]
-    """A client that never goes back to an older state than any client in this process has seen.
+    """A ZooKeeper client whose reads never go back in time, even across reconnects.
 
-    The clients share their highest transaction id (zxid), and a server that is behind that id refuses them.
-
-    kazoo keeps the zxid when it reconnects by itself, but the harness creates a new client after each failure.
+    All clients in this process share the highest transaction id (zxid) that any of them has seen. A server that lags
+    behind this zxid refuses the connection. kazoo's own zxid is not enough, because the harness creates a new client
+    after each failure.
     """
 
     newest = 0
@@ -255,7 +258,8 @@ class ZooKeeper(System):
             state: dict[str, Any] = {}
             for key in set(client.get_children("/")) - {"zookeeper", DELETIONS.removeprefix("/")}:
                 value, _ = client.get(f"/{key}")
-                # The base class's method is called directly, because a subclass may sync with the leader first.
+                # Call `ZooKeeper.elements` directly to get a local read. A subclass's override may sync with the leader
+                # first.
                 state[key] = value or ZooKeeper.elements(self, client, key)
             return state
         finally:
@@ -263,7 +267,7 @@ class ZooKeeper(System):
 
 
 class ZooKeeperUnsynced(ZooKeeper):
-    """ZooKeeper checked for linearizable reads, which it does not guarantee."""
+    """Checks ZooKeeper's plain reads for linearizability. Violations are expected, since these reads may be stale."""
 
     consistency_model = LINEARIZABLE
 
