@@ -57,7 +57,7 @@ COMMANDS = {
     "lessons": "Write a page that explains Raft in eight short lessons.",
     "selftest": "Run the tests of Splitbrain itself; needs a clone.",
 }
-# `--help` lists the commands in panels. Each panel starts at the command that is its key here.
+# `--help` shows the commands under headings. This maps the first command of each group to the group's heading.
 HELP_PANELS = {
     "run": "Test a store",
     "show": "Look at a run",
@@ -90,7 +90,7 @@ def main() -> NoReturn:
         signals.install_signal_handlers()
         status = run_command_line(sys.argv[1:])
     except KeyboardInterrupt:
-        # Ctrl-C came before the command started, or a second time while the first one was being reported.
+        # The user pressed Ctrl-C before the command started, or pressed it twice in a row.
         _print_error("interrupted")
         status = EXIT_INTERRUPTED
     try:

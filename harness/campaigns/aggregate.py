@@ -45,19 +45,19 @@ class FailureExample(msgspec.Struct, frozen=True):
     reason: str  # The message for this one failure. The run may have other failures too.
     operation_count: int
     command: str
-    run: str = ""  # This is the path of the run's folder, or "" if the run has no folder yet.
+    run: str = ""  # The path of the run's folder, or "" if the run has no folder yet.
     scenario: str = ""  # This is the path of the shrunk scenario, or "" if the run was not shrunk.
     story: tuple[str, ...] = ()
 
 
 class FailureBucket(msgspec.Struct):
-    """All failures with the same signature (symptom) in one campaign configuration. The smallest is the example."""
+    """The failures of one campaign configuration that have the same symptom. The shortest run is the `example`."""
 
     signature: str
     cell: int
     example: FailureExample
     runs: int = 0
-    # How often each failure signature occurred when these failing runs were simulated again with other random timing.
+    # The failing runs are simulated again with different random timing. This counts the symptoms that then appear.
     variant_signatures: Counter[str] = msgspec.field(default_factory=Counter)
 
 
@@ -101,10 +101,10 @@ class FailureGroup(msgspec.Struct):
 
     @property
     def best_bucket(self) -> FailureBucket:
-        """Returns the subset of the group's failures that has the best example run.
+        """Returns the `FailureBucket` whose example run illustrates this group of failures best.
 
-        In order of importance, a good example has a results folder, shows the group's most frequent signature, and has
-        few operations.
+        A run with a results folder is preferred, then one with the group's most frequent symptom, and then one with few
+        operations.
         """
         usual_signature = self.signatures[0]
         return min(
@@ -128,7 +128,7 @@ class CellTally(msgspec.Struct):
     # The number of failing runs for each failure signature.
     violations: Counter[str] = msgspec.field(default_factory=Counter)
     retries: int = 0  # This counts the runs that were repeated after an infrastructure error.
-    # Counts the runs that were inconclusive or had an infrastructure error. The key is the run's first error message.
+    # The number of runs without a verdict (inconclusive, or an infrastructure error), by error message.
     no_result_reasons: Counter[str] = msgspec.field(default_factory=Counter)
 
     @property
@@ -208,7 +208,7 @@ class CampaignResults:
                 tally.no_result_reasons[row.reasons[0]] += 1
 
     def _add_failure(self, result: JobResult, row: SeedResult, plain_signature: str, reason: str) -> None:
-        """Counts one failure of a run, together with earlier failures of the same configuration and signature.
+        """Counts one failure of a run, under the run's configuration and the failure's signature.
 
         A run with several different failures is counted once for each of them.
         """
@@ -223,7 +223,7 @@ class CampaignResults:
         )
         bucket = self.buckets.setdefault((result.cell, signature), FailureBucket(signature, result.cell, example))
         bucket.runs += 1
-        # Only simulated failures are rerun with other timing. Any other failure contributes just its own signature.
+        # Simulated failures are rerun to collect further symptoms. A failure without reruns has only one symptom.
         bucket.variant_signatures.update(result.variant_signatures.get(plain_signature, {signature: 1}))
         if run_folder and (not bucket.example.run or example.operation_count < bucket.example.operation_count):
             bucket.example = example
@@ -261,8 +261,8 @@ class CampaignResults:
             if len(bucket.variant_signatures) > 1:
                 signature_counts.append(bucket.variant_signatures)
             elif general_signature in all_signatures:
-                # The same failure also occurred on nodes that had not restarted. So the restart is a coincidence, and
-                # not a sign of a second cause.
+                # This failure occurred both with and without a node restart.
+                # The restart is therefore irrelevant, and both cases count as the same symptom.
                 signature_counts.append({general_signature: 1})
             else:
                 signature_counts.append({bucket.signature: 1})
@@ -272,7 +272,7 @@ class CampaignResults:
         return sorted(map(FailureGroup, buckets_by_cause.values()), key=lambda group: (-group.run_count, group.id))
 
     def estimate_failure_rate(self, group: FailureGroup) -> Estimate:
-        """Estimates the fraction of runs that show a failure, counting only configurations in which it occurred."""
+        """Estimates the fraction of runs that have a failure. Configurations that never had the failure are ignored."""
         total_runs = sum(self.tallies[index].run_count for index in group.cell_indexes)
         # A run that shows two symptoms of the same failure is counted twice, so the count can exceed the number of
         # runs.
@@ -280,10 +280,10 @@ class CampaignResults:
 
 
 def cluster_failures_by_cause(failures: Sequence[Mapping[str, int]]) -> list[int]:
-    """Clusters failures by their symptoms, and returns a cluster number for each failure.
+    """Groups failures that have similar symptoms, and returns the group number of each failure.
 
-    Each failure is given as a mapping from a signature (a label for a symptom) to how often that signature occurred.
-    The method is hierarchical clustering with average linkage and cosine distance.
+    Each failure is a count of its symptoms, such as {"stale-read/follower": 3}. The method is hierarchical clustering
+    with average linkage and cosine distance.
     """
     if len(failures) < 2:
         return [0] * len(failures)

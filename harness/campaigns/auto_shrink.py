@@ -52,8 +52,8 @@ def _shrink_example(example: FailureExample, budget_seconds: float) -> FailureEx
             return example
         shrunk = shrink_simulated_run(scenario, budget_seconds, SilentProgress()).scenario
     except (OSError, UsageError, ClusterError):
-        # Shrinking is impossible if the failure rarely recurs, or if the run tested another git revision. The example
-        # then stays the original, unshrunk run.
+        # Shrinking failed, because the failure rarely recurs or the run tested another git revision.
+        # The original run remains the example of this failure.
         return example
     (folder / SHRUNK_SCENARIO_FILE).write_bytes(encode_scenario(shrunk))
     return replace(example, scenario=str(folder / SHRUNK_SCENARIO_FILE), story=shrunk.summary)

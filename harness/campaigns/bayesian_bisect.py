@@ -68,7 +68,7 @@ class CommitPosterior:
         for index in range(len(current)):
             if index in self.untestable:
                 continue
-            # For each failure rate, this is the probability that a bad commit passes all of the runs.
+            # The probability that a bad commit passes all runs, for each possible failure rate.
             all_pass = np.append((1 - FAILURE_RATES) ** runs, all_pass_with_varying_rate[index])
             after_passing = np.where(np.arange(len(current))[:, None] <= index, joint * all_pass, joint).sum(axis=1)
             after_failing = current - after_passing
@@ -79,10 +79,10 @@ class CommitPosterior:
         return best_index
 
     def find_credible_set(self, confidence: float) -> list[int]:
-        """Returns the smallest set of commits that contains the first bad commit with the given probability.
+        """Returns the fewest commits that include the first bad commit with probability `confidence`.
 
-        The most likely commit comes first. In a tie, a testable commit comes before one that cannot be tested, because
-        the latter is broken in another way.
+        The most likely commit comes first. In a tie, untestable commits come last, because they are broken in another
+        way.
         """
         probabilities = self.first_bad_probabilities()
         is_untestable = np.isin(np.arange(len(probabilities)), list(self.untestable))
@@ -111,9 +111,9 @@ class CommitPosterior:
         return weights
 
     def _log_likelihood_by_rate(self, extra_passes: int) -> NDArray[np.float64]:
-        """Returns how well each failure rate explains each commit's passes and failures, as log-likelihoods.
+        """Returns the log-likelihood of each commit's test results, with one column for each possible failure rate.
 
-        `extra_passes` passing runs are added to the observed runs.
+        Each commit is treated as if it had passed `extra_passes` more runs.
         """
         log_pass = np.log(np.maximum(1 - FAILURE_RATES, GOOD_COMMIT_FAILURE_RATE))
         likelihoods: NDArray[np.float64] = (

@@ -21,7 +21,7 @@ from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
 from splitbrain.harness.util.text import format_count
 
 MIN_RUNS_BEFORE_SKIPPING = 2
-# Starting a simulator process takes as long as ten simulated runs, so each process gets ten runs.
+# The number of simulated runs per process. Starting a process takes about as long as ten runs.
 SIMULATED_BATCH_SIZE = 10
 # The search gives up if the bad revision does not fail in this many batches of runs.
 MAX_BATCHES_UNTIL_FIRST_FAILURE = 60
@@ -46,7 +46,7 @@ class BisectResult(msgspec.Struct, frozen=True):
 
     message: str = msgspec.field(name="sentence")
     suspects: list[TestedCommit]  # The most likely commit comes first.
-    certainty: float  # This is the probability that the first bad commit is among the suspects.
+    certainty: float  # The probability that the first bad commit is one of the `suspects`.
     runs: int
     commits: list[TestedCommit]
     interrupted: bool = False
@@ -107,7 +107,7 @@ class _BisectSearch:
         self._run_count = 0
 
     def verify_first_and_last_commit(self, earlier_recurrence: tuple[int, int]) -> None:
-        """Raises `UsageError` unless both ends can be tested and the bad commit fails at least once."""
+        """Raises `UsageError` unless the good and the bad commit can both be tested, and the bad one really fails."""
         bad_index = len(self._commits) - 1
         self._test_commit(0)
         max_runs = MAX_BATCHES_UNTIL_FIRST_FAILURE * self._batch_size
@@ -119,8 +119,7 @@ class _BisectSearch:
         if not self._posterior.failures[bad_index]:
             runs = f"{format_count(self._run_count - self._batch_size, 'run')} of {self._commits[bad_index][0][:12]}"
             raise UsageError(f"the failure did not occur in {runs}: is that the revision that the run tested?")
-        # The last commit is known to have the failure. So the runs that `shrink` made earlier are counted for that
-        # commit.
+        # `shrink` has already measured how often the failure occurs. Its runs count as runs of the bad commit.
         earlier_failures, earlier_runs = earlier_recurrence
         self._posterior.record_runs(bad_index, earlier_failures, earlier_runs - earlier_failures)
 

@@ -32,12 +32,12 @@ COLUMN_HEADINGS = (
 
 
 class RealClusterReplays(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The result of replaying a shrunk scenario on a real cluster, with its faults triggered by events."""
+    """The results of replaying a shrunk simulator failure several times on a real cluster."""
 
     same: int  # The number of replays that had the same kind of failure as the simulation.
     times: int
-    # The number of failing replays whose history was linearizable, so that only the nodes' Raft events showed the
-    # failure.
+    # The number of replays in which only the nodes' Raft events revealed the failure.
+    # The clients' history was linearizable in these replays.
     by_events: int
 
 
@@ -50,10 +50,10 @@ class ShrunkFailureStats(msgspec.Struct, frozen=True, forbid_unknown_fields=True
     nodes: int
     lines: int
     minimal: bool
-    # A pair (k, n) means that shrinking accepted a smaller scenario only if it failed in k of n simulations.
+    # The rules that shrinking used. (k, n) means that a smaller scenario had to fail in k of n simulations.
     thresholds: tuple[tuple[int, int], ...] = msgspec.field(name="asked")
-    # A pair (k, n): the shrunk scenario failed in k of n new simulations, whose random timing was not used for
-    # shrinking.
+    # How reliably the shrunk scenario fails, as (failures, simulations).
+    # These simulations use random timing that shrinking has not seen.
     recurs: tuple[int, int]
     wall_seconds: float = msgspec.field(name="wall")  # The wall-clock time that shrinking took on all cores.
     revision: str
@@ -72,11 +72,11 @@ class Detection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     searches: int = msgspec.field(name="hunts")
     found: int  # The number of searches that found the bug.
     limit_seconds: float = msgspec.field(name="limit")
-    seeds: float  # This is the median number of seeds that a search tried.
+    seeds: float  # The median number of seeds that a search for the bug tried.
     simulated_seconds: float = msgspec.field(name="simulated")  # The median simulated time per search.
     cpu_seconds: float = msgspec.field(name="cpu")  # The median CPU time per search.
-    failures: dict[str, int]  # For each check, the number of searches in which that check detected the bug.
-    # For each strategy of generating random faults, the number of searches in which it triggered the bug.
+    failures: dict[str, int]  # How often each check detected the bug, by the check's name.
+    # How many searches each fault-generation strategy found the bug in, by the strategy's name.
     strategies: dict[str, int]
     seed: int | None  # The failing seed with the fewest simulated events.
     failure: Failure | None  # This is the failure that `seed` produces.

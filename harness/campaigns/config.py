@@ -28,14 +28,14 @@ class Matrix(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     One entry of `workloads`, `faults` or `settings` describes one run: "register,append" is a run with both workloads.
     """
 
-    # The seeds are a range ("1..20"), a list ([1, 5]), a number of seeds that differ in each campaign ("fresh 20"),
-    # or as many such seeds as the budget allows ("fresh").
+    # The seeds to run: a range ("1..20") or a list ([1, 5]).
+    # "fresh 20" generates 20 new seeds in each campaign, and "fresh" generates new seeds until the time is up.
     seeds: str | tuple[int, ...]
     systems: tuple[str, ...] = (DEFAULT_PLAN.system,)
     builds: tuple[str, ...] = (DEFAULT_PLAN.build,)
     clusters: tuple[str, ...] = (DEFAULT_PLAN.cluster,)
-    # A field that the file omits is UNSET. It then gets the default of `splitbrain run`, a value that suits the store,
-    # or, with the fault `chaos`, a random value.
+    # Fields that the file omits are UNSET. Their values are chosen later: by the defaults of `splitbrain run`, by the
+    # store's adapter, or at random if the faults are `chaos`.
     workloads: tuple[str, ...] | UnsetType = UNSET
     faults: tuple[str, ...] | UnsetType = UNSET
     settings: tuple[str, ...] = ("",)  # Each entry has adapter settings, such as "flush=1,cache=off".
@@ -43,12 +43,12 @@ class Matrix(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     nodes: int | UnsetType = UNSET
     rate: float | UnsetType = UNSET
     concurrency: int | UnsetType = UNSET
-    # The number of seeds per job when the simulator injects random faults (`chaos`). Only failing seeds write any
-    # files.
+    # With `chaos` (random faults) in the simulator, each job runs this many seeds.
+    # Only a seed that fails gets a results folder.
     block: Annotated[int, msgspec.Meta(ge=1)] = DEFAULT_PLAN.block
     # Configurations share the time budget in proportion to their weights.
     weight: Annotated[float, msgspec.Meta(gt=0)] = 1.0
-    least: NonNegativeInt = 1  # Each configuration gets at least this many runs, whatever its weight.
+    least: NonNegativeInt = 1  # Each configuration runs at least this many times.
     enough: NonNegativeInt = 0  # A configuration gets no more runs after this many violations. 0 means no limit.
     # A baseline build, such as the last release. Each build is compared with it when the campaign ends.
     against: str = ""
@@ -64,9 +64,9 @@ class ScenarioEntry(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Retention(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The `[keep]` table, which limits the age and the total size of a campaign's stored runs. 0 means no limit.
+    """The `[keep]` table of a campaign's file, which says when the folders of old runs are deleted.
 
-    The limits cover all campaigns with the same name together.
+    A limit of 0 means no limit. The limits apply to the runs of all campaigns with the same name together.
     """
 
     days: Annotated[float, msgspec.Meta(ge=0)] = 0.0  # The folders of passing runs are deleted after this many days.
@@ -79,10 +79,10 @@ class Campaign(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     name: str
     matrix: tuple[Matrix, ...] = ()
     scenario: tuple[ScenarioEntry, ...] = ()
-    time: str = ""  # This is the time budget, such as "6h". Without one, the campaign runs all of its seeds.
+    time: str = ""  # The time budget, such as "6h". Without one, the campaign runs all of its seeds.
     runs: NonNegativeInt = 0  # The campaign stops after this many runs. 0 means no limit.
-    regressions: str = ""  # This names a file of regression tests from `splitbrain keep`, which run first.
-    known: str = "known.toml"  # This is the path of the list of known failures, relative to the campaign's file.
+    regressions: str = ""  # The path of a file with regression tests, which run before all other tests.
+    known: str = "known.toml"  # The path of the list of known failures, relative to the campaign's file.
     retries: NonNegativeInt = 0  # A run with an infrastructure error is retried up to this many times.
     timeout: str = ""  # A run is killed after this duration. By default, the timeout depends on the run's length.
     stop_after: NonNegativeInt = 0  # The campaign stops after this many violations in total. 0 means no limit.

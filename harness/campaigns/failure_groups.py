@@ -66,15 +66,16 @@ class GroupSummary(msgspec.Struct, frozen=True):
     # The faults that were active when the example run had its violation.
     active_faults: list[str] = msgspec.field(name="during")
     command: str
-    run: str = ""  # This is the example's folder, relative to the results folder.
+    run: str = ""  # The folder of a run that shows this failure, relative to the results folder.
     scenario: str = ""  # This is the file of the shrunk example, relative to the results folder.
     story: tuple[str, ...] = ()
-    first_seen: str = ""  # The date and git revision of the campaign since which the failure has occurred every time.
-    last_without: str = ""  # This is the date and revision of the last campaign without the failure.
+    # The date and git revision of the first campaign in the current streak of campaigns with this failure.
+    first_seen: str = ""
+    last_without: str = ""  # The date and git revision of the last campaign that did not have this failure.
     # The number of consecutive earlier campaigns that also had this failure.
     earlier_campaigns: int = msgspec.field(default=0, name="nights")
     build_signatures: list[tuple[str, str]] = msgspec.field(default_factory=list, name="shown")
-    note: str = ""  # This is the user's note from the list of known failures.
+    note: str = ""  # The user's note from the list of known failures.
 
     @property
     def title(self) -> str:
@@ -96,7 +97,7 @@ class CampaignSummary(msgspec.Struct, frozen=True):
     runs: int
     groups: list[GroupSummary]
     folder: str = ""
-    # These two fields describe the runs that were inconclusive or had an infrastructure error.
+    # The number of runs that were inconclusive or had an infrastructure error, and the first such run's reason.
     runs_without_result: int = msgspec.field(default=0, name="without_result")
     first_no_result_reason: str = msgspec.field(default="", name="why")
     failed_comparisons: list[str] = msgspec.field(default_factory=list, name="worse")
@@ -161,7 +162,7 @@ def read_earlier_summaries(folder: Path, name: str) -> Iterator[CampaignSummary]
         try:
             summary = read_campaign_summary(folder.parent / earlier_name)
         except (OSError, msgspec.DecodeError):
-            # That campaign never ended, or an older version of Splitbrain ran it and wrote no summary.
+            # The campaign has no readable summary. It never ended, or it ran before Splitbrain wrote summaries.
             continue
         yield summary
 

@@ -30,9 +30,9 @@ def coverage_by_store(results: CampaignResults) -> dict[str, CoverageMap]:
 
 
 def combine_run_coverage(runs: Sequence[RunResult]) -> CoverageMap:
-    """Merges the records of which faults and crash points several runs have tried.
+    """Merges the fault coverage of several runs: which faults and crash points they have tried.
 
-    The fields that normally describe the latest run hold the sum over all of `runs`.
+    In the result, the counters for "this run" hold the sum over all of `runs`.
     """
     coverages = [run.coverage for run in runs if run.coverage is not None]
     kinds = _combine_fault_kind_counts(coverages)
@@ -52,10 +52,10 @@ def combine_run_coverage(runs: Sequence[RunResult]) -> CoverageMap:
 
 
 def _compute_total_after_all_runs(counts: Sequence[tuple[float, float]]) -> float:
-    """Returns the final value of a cumulative counter, such as the number of faults ever injected into a store.
+    """Returns the value of a counter, such as the number of faults ever injected, after all runs of a campaign.
 
-    Each element of `counts` has the amount that one run added, and the total that this run saw at its end. The largest
-    total can be too low, because parallel runs on other machines do not see each other's additions.
+    `counts` has one pair per run: how much the run added, and the total that the run saw at its end. The largest of
+    these totals can be too low, because parallel runs on other machines do not see each other's additions.
     """
     before_campaign = min(total - own for own, total in counts)
     return max(before_campaign + sum(own for own, _ in counts), *(total for _, total in counts))

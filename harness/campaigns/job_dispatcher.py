@@ -29,8 +29,8 @@ from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.text import format_count
 
 MIN_OUTPUT_INTERVAL_SECONDS = 60.0
-# The output files are rewritten periodically. If that is slow, the pause between writes is this multiple of a write's
-# duration.
+# The output files are rewritten periodically.
+# The pause between writes is at least this many times as long as one write takes.
 OUTPUT_INTERVAL_FACTOR = 20.0
 CAMPAIGN_INTERRUPTED_MESSAGE = (
     "interrupted: running clusters end their faults and are checked; the same command runs the other seeds"
@@ -54,8 +54,8 @@ class JobDispatcher:
         )
         self._results = CampaignResults(metadata.cells, folder)
         self._known_failures = read_known_failures(Path(metadata.known_failures_file))
-        # The failures, as (configuration index, failure signature), for which a rerun has already been queued to save
-        # the results.
+        # Each failure is rerun only once to write its results folder.
+        # This set has the failures whose rerun is already queued, as (configuration index, failure signature).
         self._rerun_signatures: set[tuple[int, str]] = set()
         self._priority_jobs: list[Job] = []  # Reruns and retries wait here, and start before any new job.
         self._submitted_jobs: dict[JobKey, Job] = {}
@@ -80,7 +80,7 @@ class JobDispatcher:
     def _poll_and_handle_errors(self) -> bool:
         """Makes one iteration of the main loop. Returns False once no job is running and none can be started."""
         try:
-            # Ctrl-C takes effect only after the iteration, so that the result of a finished job is never lost.
+            # Ctrl-C is postponed until this call returns, so that the result of a finished job is never lost.
             with defer_interrupts():
                 return self._submit_and_collect_jobs()
         except (ResultsWriteError, OSError, ClusterError) as error:

@@ -44,9 +44,9 @@ from splitbrain.harness.util.text import format_count
 
 logger = logging.getLogger("splitbrain")
 
-# The most failure messages that are kept for a seed without a results folder. Each distinct violation always keeps one.
+# A seed without a results folder keeps this many failure messages, or one per distinct violation if that is more.
 MAX_REASONS_PER_SEED = 3
-# A failing seed is simulated again with each of these salts, which change the random network, disk and clock behaviour.
+# A failing seed is rerun once per salt. A salt changes the simulator's random network, disk and clock behaviour.
 VARIANT_SALTS = range(1, 7)
 
 JobKey = tuple[int, int, bool]
@@ -57,14 +57,15 @@ class Job(msgspec.Struct, frozen=True):
     """A unit of work in a campaign: one or more seeds to run with one configuration."""
 
     cell: int  # The index of the job's configuration in the campaign's test matrix.
-    number: int  # The job's index among the jobs of its configuration. For a rerun, this is the seed.
+    # The job's index within its configuration. A job that reruns a failing seed uses the seed as its number.
+    number: int
     plan: Plan  # The run settings, including the job's first seed.
     seeds: tuple[int, ...]
     keeps_folder: bool = True  # Whether the job writes a results folder. Such a job has exactly one seed.
-    is_rerun: bool = False  # Whether the job repeats a failing seed that wrote no files, in order to save its results.
-    scenario: str = ""  # If this is set, the job runs this scenario file instead of generating one from the plan.
-    # The search history (which faults earlier runs have tried), for workers that cannot read it from the results
-    # folder.
+    is_rerun: bool = False  # Whether the job reruns a failing seed in order to write its results folder.
+    scenario: str = ""  # The path of a scenario file to run, or "" to generate a scenario from the plan.
+    # The faults that earlier runs have tried.
+    # Remote workers need this copy, because they cannot read the results folder.
     memory: SearchHistory | None = None
 
     @property
@@ -77,10 +78,10 @@ class SeedResult(msgspec.Struct, array_like=True, omit_defaults=True):
 
     seed: int
     outcome: Outcome
-    operations: tuple[int, int, int]  # These are the numbers of ok, fail and info operations.
+    operations: tuple[int, int, int]  # The numbers of operations that completed as ok, fail and info.
     wall_seconds: float
     simulated_seconds: float = 0.0
-    # The messages that explain why the run did not pass. The first ones describe `signatures`, in the same order.
+    # Why the run did not pass. The list starts with one message for each element of `signatures`.
     reasons: tuple[str, ...] = ()
     run: str = ""  # This is the name of the run's folder, if it has one.
     signatures: tuple[str, ...] = ()  # Short labels for the run's violations, the most specific one first.
@@ -100,8 +101,8 @@ class JobResult(msgspec.Struct, frozen=True):
     rows: list[SeedResult]
     # The number of simulated runs that reached each coverage probe (a marker for a rare situation).
     probe_counts: dict[str, int] = msgspec.field(default_factory=dict, name="seen")
-    # For each failure signature, how often each signature occurred when the failing run was simulated with other
-    # timing.
+    # Failing runs are simulated again with different timing.
+    # This maps each original failure signature to the counts of the signatures in those reruns.
     variant_signatures: dict[str, dict[str, int]] = msgspec.field(default_factory=dict, name="ways")
     tries: int = 1
     is_rerun: bool = msgspec.field(default=False, name="witness")
@@ -119,15 +120,16 @@ PlanRunner = Callable[[Plan, ProgressReporter, list[str] | None], RunResult]
 def run_campaign_plan(plan: Plan, progress: ProgressReporter, argv: list[str] | None = None) -> RunResult:
     """Executes one run of a campaign.
 
-    The run records a command for repeating it. That command does not write into the campaign's folder.
+    The run's files include a command that repeats it. That command writes its results outside the campaign's folder.
     """
     return run_plan(plan, progress, argv, format_rerun_command_outside_campaign(plan))
 
 
 def run_comparison_plan(plan: Plan, progress: ProgressReporter, argv: list[str] | None = None) -> RunResult:
-    """Executes one of the two runs that compare two builds.
+    """Runs the test on one of the two builds that are being compared.
 
-    The choice of faults ignores what earlier runs have tried, so that both builds get the same faults.
+    Fault selection normally prefers faults that earlier runs have not tried. That is turned off here, so that both
+    builds get the same faults.
     """
     return run_plan(plan, progress, argv, format_rerun_command_outside_campaign(plan), use_search_memory=False)
 
@@ -192,9 +194,9 @@ def _simulate_signatures_with_salt(scenario: Scenario, salt: int) -> tuple[str, 
 
 
 def format_reasons_by_signature(findings: Sequence[Finding]) -> dict[str, str]:
-    """Returns one message for each distinct violation of a run, keyed by its failure signature.
+    """Maps each type of violation in a run, such as `stale-read/follower`, to a message that describes it.
 
-    The most specific signature comes first. Of several findings with one signature, the first gives the message.
+    The most specific type comes first. If several findings have the same type, the first finding's message is used.
     """
     reasons = {finding_signature(finding): format_reason(finding) for finding in reversed(findings)}
     return {signature: reasons[signature] for signature in violation_signatures(findings)}
@@ -236,7 +238,7 @@ def make_empty_result(plan: Plan, reason: str, outcome: Outcome = Outcome.INFRAS
 
 
 def _simulate_seeds_in_memory(job: Job) -> JobResult:
-    """Simulates all seeds of a job. It continues after a violation, so that a known failure cannot hide new ones."""
+    """Simulates all seeds of a job, even after a violation, so that a known failure cannot hide new ones."""
     started, coverage = time.monotonic(), Coverage()
     plan = replace(job.plan, block=1)
     records = simulate_seeds(plan, job.seeds, coverage, stop_at_violation=False)

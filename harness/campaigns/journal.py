@@ -1,7 +1,7 @@
-"""Stores a campaign's progress on disk, so that a kill at any moment neither loses nor repeats a finished job.
+"""Stores a campaign's progress on disk, so that a killed campaign can resume without losing or repeating jobs.
 
-`campaign.json` describes what to run, and with which code. `runs.jsonl` gets one line for each finished job. Version 1
-kept both in `campaign.json`. Such a campaign can still be read, but it starts over, because the harness has changed.
+`campaign.json` describes what to run, and with which code. `runs.jsonl` gets one line for each finished job. Format
+version 1 kept both in `campaign.json`. A campaign in that format can still be read, but it cannot be resumed.
 """
 
 from __future__ import annotations
@@ -31,10 +31,10 @@ class CampaignMetadata(msgspec.Struct, frozen=True):
     digest: str
     began: str  # The time is in UTC, like the one in the folder's name.
     cells: tuple[Cell, ...]
-    # The number of jobs to run, without the configurations that have unlimited seeds.
+    # The number of planned jobs. Configurations that run seeds until the time is up are not counted.
     planned_jobs: int = msgspec.field(name="asked")
     revision: str = ""  # This is the git revision of Splitbrain.
-    dirty: bool = False  # This is true if Splitbrain's working tree had uncommitted changes.
+    dirty: bool = False  # Whether Splitbrain's git working tree had uncommitted changes.
     known_failures_file: str = msgspec.field(default="", name="known")
     budget_seconds: float = msgspec.field(default=0.0, name="seconds")  # 0 means that there is no time budget.
     ended: bool = False
@@ -61,7 +61,7 @@ def read_journal(folder: Path) -> Iterator[JobResult]:
             try:
                 result = msgspec.json.decode(line, type=JobResult)
             except msgspec.DecodeError:
-                # A kill or a power cut can leave an incomplete line. The job of that line runs again.
+                # A kill or a power cut can leave a line half written. The line is skipped, so its job runs again.
                 continue
             if result.record.run:
                 # The journal has absolute paths, but the campaign's folder may have been moved since.

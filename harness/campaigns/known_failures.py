@@ -42,8 +42,8 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     signature: str
     also: tuple[str, ...] = ()  # These are further signatures of the same failure.
-    # If the failure occurred only in builds with a deliberately planted bug, this lists those builds. The entry then
-    # applies to no other build, and any failure of the listed builds counts as known.
+    # The builds with planted bugs to which this entry is limited.
+    # Every failure of these builds counts as known. If this is empty, the entry applies to all builds.
     planted: tuple[str, ...] = ()
     status: TriageStatus = TriageStatus.KNOWN
     since: dt.date | None = None
@@ -56,7 +56,10 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return set(upgrade_signatures([self.signature, *self.also]))
 
     def overlaps_with(self, other: KnownFailure) -> bool:
-        """Returns whether two known failures share a signature. Entries for planted bugs must also share a build."""
+        """Returns whether two entries describe the same failure, which means that they share a signature.
+
+        If either entry is limited to builds with planted bugs, they must also share one of these builds.
+        """
         if (self.planted or other.planted) and not set(self.planted) & set(other.planted):
             return False
         return bool(self.signatures & other.signatures)
@@ -80,7 +83,10 @@ def compute_group_id(signature: str) -> str:
 
 
 def lookup_known_status(known: Sequence[KnownFailure], signature: str, build: str) -> TriageStatus | None:
-    """Returns the status of a failure in the list, or None. Every failure of a known planted bug counts as known."""
+    """Returns whether the user has marked a failure as known or as fixed, or None if it is not listed.
+
+    If a build with a planted bug is listed as known, all failures of that build count as known.
+    """
     if any(entry.status == TriageStatus.KNOWN and build in entry.planted for entry in known):
         return TriageStatus.KNOWN
     statuses = {
@@ -143,10 +149,10 @@ def write_known_failures(path: Path, failures: Sequence[KnownFailure]) -> None:
 
 
 def _insert_or_replace_entry(text: str, failure: KnownFailure) -> str:
-    """Adds a known failure to the text of the TOML file.
+    """Returns the text of the TOML file with `failure` added.
 
-    The new entry replaces the first entry for the same failure, or else goes at the end. Existing entries lose the
-    signatures or builds that the new entry covers, and keep the rest.
+    If the file already has entries for this failure, the new entry takes the place of the first one. Otherwise it goes
+    at the end. Signatures and builds of the old entries that the new entry does not list are kept.
     """
     overlapping = _locate_overlapping_entries(text, failure)
     if not overlapping:

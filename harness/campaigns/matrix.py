@@ -35,8 +35,7 @@ from splitbrain.harness.runner.git_revision_subprocess import is_other_git_revis
 from splitbrain.harness.util.errors import UsageError
 
 MAX_JOBS = 100_000
-# The most seeds that are generated for one configuration. The first seeds of two campaigns differ by a multiple of this
-# number.
+# The maximum number of generated seeds per configuration. Each campaign draws its seeds from a range of this size.
 MAX_FRESH_SEEDS = 10_000_000
 FRESH_SEEDS_PATTERN = re.compile(r"fresh(?:\s+(\d+))?")
 # A comma separates two settings only if NAME= follows it, because a value may contain commas.
@@ -65,9 +64,9 @@ class Cell(msgspec.Struct, frozen=True):
 
     @property
     def in_memory(self) -> bool:
-        """Returns whether the seeds are simulated in batches without writing files, except for the seeds that fail.
+        """Returns whether the seeds are simulated in memory, with files written only for failing seeds.
 
-        That is impossible for a build from another git revision, which has to run in a separate process.
+        A build from another git revision never runs in memory, because it needs a separate process.
         """
         has_many_seeds = self.fresh or self.plan.block > 1
         return self.plan.cluster == "sim" and has_many_seeds and not is_other_git_revision(self.plan.build)
@@ -101,7 +100,7 @@ def expand_campaign(campaign: Campaign, file: Path, folder_name: str) -> tuple[C
     """
     cells = [*_load_regression_cells(campaign, file), *_generate_cells(campaign, folder_name, file)]
     try:
-        # A shrunk scenario is not validated, because it may be shorter than the shortest run that users can request.
+        # Scenario files skip validation, because shrinking can make a run shorter than the minimum allowed duration.
         cells = [cell if cell.scenario else replace(cell, plan=validate_plan(cell.plan)) for cell in cells]
     except UsageError as error:
         raise UsageError(f"the campaign {campaign.name}: {error}") from error
@@ -119,14 +118,16 @@ def expand_campaign(campaign: Campaign, file: Path, folder_name: str) -> tuple[C
 
 
 def _reject_duplicate_runs(campaign_name: str, cells: Iterable[Cell]) -> None:
-    """Raises `UsageError` if the same run is listed twice. Regression tests and scenario files may repeat a run."""
+    """Raises `UsageError` if a campaign lists the same settings and seed twice.
+
+    Regression tests and scenario files are exempt.
+    """
     seeds_by_plan: dict[Plan, set[int]] = {}
     for cell in cells:
         if cell.regression or cell.scenario:
             continue
         earlier_seeds = seeds_by_plan.setdefault(replace(cell.plan, seed=0, explicit_fields=()), set())
-        # Equal configurations would generate the same random seeds, so the placeholder -1 stands for all of those
-        # seeds.
+        # Randomly generated seeds are represented by -1, because identical configurations generate identical seeds.
         seeds = (-1,) if cell.fresh else cell.all_seeds
         for seed in seeds:
             if seed in earlier_seeds:
@@ -238,7 +239,7 @@ def _split_comma_list(text: str) -> tuple[str, ...]:
 def format_matrix_cell_label(plan: Plan) -> str:
     """Returns a short description of a campaign configuration, such as "current on local, register, kill"."""
     parts = [f"{plan.target_name} on {plan.cluster}"]
-    # The workloads are omitted if the user did not choose any, because the store's adapter then chooses them later.
+    # If the user chose no workloads, the store's adapter chooses them later, so the label cannot name them.
     if plan.system == BUILTIN or plan.workloads != Plan().workloads or "workloads" in plan.explicit_fields:
         parts.append("+".join(plan.workloads))
     parts.append("+".join(plan.faults) or "no faults")

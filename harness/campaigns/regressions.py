@@ -83,7 +83,7 @@ def add_regression(source: Path, file: Path) -> str:
             entry = _make_entry_for_scenario(source / SCENARIO_FILE if source.is_dir() else source, file)
         if msgspec.convert(entry.values, SCHEMA_BY_TABLE[entry.table]) in (*campaign.matrix, *campaign.scenario):
             return ""
-        # A failure signature may contain a node's output, and TOML allows no control characters in comments.
+        # The comment may quote a node's output. It is escaped because TOML forbids control characters in comments.
         lines = [f"[[{entry.table}]] # {escape_single_line(entry.comment)}"]
         lines += [f"{key} = {format_toml_value(value)}" for key, value in entry.values.items()]
         added_text = "\n".join(lines) + "\n"
@@ -117,7 +117,7 @@ def _make_entry_for_run(run: Path, file: Path) -> _RegressionEntry:
 
 
 def _make_entry_for_scenario(scenario_file: Path, file: Path) -> _RegressionEntry:
-    """Returns an entry that repeats the scenario often enough to make an unfixed failure likely to occur."""
+    """Returns a regression test that runs a scenario often enough for its failure to be likely to recur."""
     scenario = load_replay_source(Path(), str(scenario_file)).scenario
     if scenario.recurrence[0]:
         times = runs_needed_to_reproduce(*scenario.recurrence)
@@ -132,7 +132,7 @@ def _make_entry_for_scenario(scenario_file: Path, file: Path) -> _RegressionEntr
 def _convert_command_to_matrix(argv: list[str]) -> dict[str, Any] | None:
     """Converts a `splitbrain run` command to a `[[matrix]]` table. Returns None if a table cannot express it."""
     matrix: dict[str, Any] = {}
-    # This is the only option without a value. Once it is removed, options and values alternate.
+    # --skip-adapter-check is the only option without a value. Removing it leaves only pairs of option and value.
     if "--skip-adapter-check" in argv:
         argv = [argument for argument in argv if argument != "--skip-adapter-check"]
         matrix["skip_adapter_check"] = True

@@ -35,7 +35,7 @@ class CellComparison(msgspec.Struct, frozen=True):
 
     cell: Cell
     comparison: Comparison
-    page: str  # The path is relative to the campaign's folder.
+    page: str  # The path of the comparison's HTML page, relative to the campaign's folder.
 
     @property
     def summary_line(self) -> str:
@@ -55,7 +55,7 @@ class CampaignReport(msgspec.Struct, frozen=True):
     known: tuple[KnownFailure, ...]
     groups: list[FailureGroup]
     missing_clusters: tuple[str, ...] = ()  # Jobs remained for these types of cluster, but no worker could run them.
-    # The comparisons with baseline builds, in the order of the configurations that request one.
+    # One result for each configuration that is compared with a baseline build, in the configurations' order.
     compared: tuple[Comparison, ...] = ()
 
     @property
@@ -82,7 +82,7 @@ class CampaignReport(msgspec.Struct, frozen=True):
         return worst_outcome(outcomes)
 
     def find_known_signatures(self, cell_index: int) -> set[str]:
-        """Returns the failure signatures that occurred in one configuration and are on the list of known failures."""
+        """Returns the signatures of one configuration's failures that the user has already marked as known."""
         build = self.metadata.cells[cell_index].plan.target_name
         signatures = self.results.tallies[cell_index].violations
         return {name for name in signatures if lookup_known_status(self.known, name, build) == TriageStatus.KNOWN}
@@ -146,7 +146,7 @@ def _read_faults_active_at_violation(run_folder: str) -> list[str]:
         faults = faults_active_at_violation(run)
     except (OSError, ValueError):
         return []
-    # The names of some faults mention the leader, so a store without a leader needs other names for them.
+    # Fault names that mention the leader are replaced if the store has no leader.
     has_leader = run.metadata.get("plan", {}).get("led", True)
     aliases = {} if has_leader else LEADERLESS_KIND_NAMES
     return sorted({aliases.get(fault.kind, fault.kind) or fault.family for fault in faults})
@@ -159,7 +159,10 @@ def _make_path_relative(path: str, base: Path) -> str:
 def find_disappeared_failures(
     report: CampaignReport, groups: Sequence[GroupSummary]
 ) -> list[tuple[GroupSummary, CampaignSummary]]:
-    """Returns the previous campaign's failures that did not occur in this one, each with that campaign's summary."""
+    """Returns the failures that the previous campaign had and this one does not.
+
+    Each failure is paired with the previous campaign's summary.
+    """
     previous = next(read_earlier_summaries(report.folder, report.metadata.campaign), None)
     if previous is None:
         return []

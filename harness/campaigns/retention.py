@@ -73,9 +73,9 @@ def _select_runs_over_size_limit(runs_oldest_first: list[_DeletableRun], max_byt
 
 
 def _list_deletable_runs(report: CampaignReport) -> list[_DeletableRun]:
-    """Lists the stored runs of all campaigns with this name that may be deleted.
+    """Lists the run folders that may be deleted, from this campaign and others with the same name.
 
-    Runs of campaigns that are still in progress are excluded, as are the runs that illustrate this campaign's failures.
+    Campaigns that are still running are skipped. So is the example run of each of this campaign's failures.
     """
     example_folders = {bucket.example.run for bucket in report.results.buckets.values()}
     runs = []

@@ -128,7 +128,7 @@ def _find_violation_in_partial_history(folder: Path, stored: StoredRun, progress
     analysis = analyze_run(log)
     if analysis.outcome != Outcome.VIOLATION:
         return None
-    # Unmet pass criteria are dropped, because the run may have been killed before it had time to meet them.
+    # A killed run may not have had time to meet the criteria for a pass, so findings about them are dropped.
     findings = [finding for finding in analysis.findings if finding.check != Check.PASS_CRITERION]
     return replace(
         stored,
@@ -147,7 +147,7 @@ def _rebuild_run_log(folder: Path, plan: Plan) -> RunLog:
         faults = msgspec.json.decode(schedule_file.read_bytes(), type=tuple[Fault, ...])
     log = create_run_log(plan, faults)
     log.history = history
-    # A failure's signature depends on which node was the leader and which nodes were down, so both are restored.
+    # Rebuilds the history of leaders and node outages, because the label (signature) of a failure depends on them.
     log.elections = [(election.start_ns, election.node, election.term) for election in list_elections(run)]
     log.resignations = [(event["t"], event["node"]) for event in run.cluster_events if event.get("kind") == "resigned"]
     log.fault_steps = [

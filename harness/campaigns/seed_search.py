@@ -65,7 +65,7 @@ class SeedSearchResult(msgspec.Struct):
 
     @property
     def outcome(self) -> Outcome:
-        """Returns the outcome of the whole search. An error or an interrupt prevents a pass, but hides no violation."""
+        """Returns the outcome of the whole search. A violation takes priority over an error or an interrupt."""
         if self.violation is None:
             if self.infrastructure_error:
                 return Outcome.INFRASTRUCTURE
@@ -118,7 +118,7 @@ def is_inconclusive_from_low_activity(result: RunResult) -> bool:
 
 
 def keep_violation_if_rerun_passed(original: RunResult, rerun: RunResult) -> RunResult:
-    """Returns the result of rerunning a failing seed. If the rerun did not fail, the original violation is kept."""
+    """Returns the result of a failing seed's rerun, but reports the original violation if the rerun had none."""
     if rerun.outcome == Outcome.VIOLATION:
         return rerun
     message = (
@@ -196,9 +196,9 @@ def _simulate_chunks_in_parallel(
     processes: int,
     progress: ProgressReporter,
 ) -> None:
-    """Submits chunks of seeds to worker processes, and adds their results to `search` in the order of the seeds.
+    """Simulates batches of seeds in worker processes, and adds the results to `search`.
 
-    That order makes the result independent of which other chunks happened to be running when a seed failed.
+    Results are added in seed order, so that the outcome does not depend on which worker finishes first.
     """
     started = time.monotonic()
     chunks = _split_seeds_into_chunks(seeds, search)
@@ -235,7 +235,10 @@ def _simulate_chunks_in_parallel(
 
 
 def _split_seeds_into_chunks(seeds: Iterable[int], search: SeedSearchResult) -> Iterator[list[int]]:
-    """Yields chunks whose size adapts to the speed so far. Chunks have one seed at first, and while seeds are slow."""
+    """Splits the seeds into batches that each take about `TARGET_CHUNK_SECONDS` to simulate.
+
+    The batch size follows the speed measured so far. Until a seed has finished, each batch has one seed.
+    """
     remaining_seeds = iter(seeds)
     while True:
         spent_seconds = sum(record.wall_seconds for record in search.runs)

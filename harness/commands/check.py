@@ -317,7 +317,7 @@ def _check_and_print_warnings(
             f"{escape_single_line(file)}: using model {verdict.model}, chosen by the functions of this history;"
             " --model names another"
         )
-    # The note is added to the verdict only for --json. In text output, it is printed once, after all verdicts.
+    # With --json, the verdict includes this warning. Text output prints it separately, after all verdicts.
     if note := describe_violation_not_visible_in_history(file):
         verdict.warnings = [*verdict.warnings, note]
     return _FileCheckResult(verdict, interrupted)

@@ -142,7 +142,7 @@ class CheckSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def single_history_option(self) -> str | None:
-        """Returns the name of an option that the user gave and that cannot be used with several histories, or None."""
+        """Returns the name of a given option that only works with one history, such as --follow, or None."""
         values = {"--witness": self.witness, "--follow": self.follow_idle_seconds, "--report": self.report_folder}
         return next((option for option, value in values.items() if value is not None), None)
 

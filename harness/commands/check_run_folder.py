@@ -51,7 +51,7 @@ class _StoredRunFields(msgspec.Struct):
     """The fields of run.json that `check` needs."""
 
     plan: _StoredPlanFields = _StoredPlanFields()
-    # The input file of `check --report`, if that command created the folder.
+    # The path of the original history, if `check --report` created this folder from it.
     imported_from: str = msgspec.field(default="", name="history_of")
     outcome: str = ""
     reasons: list[str] = []
@@ -80,7 +80,8 @@ def list_histories_to_check(path: Path, settings: CheckSettings) -> list[History
     if not history.is_file():
         return [HistoryToCheck(path, settings.workload)]
     run = _read_run_of_history(history) or _StoredRunFields()
-    # An imported history that JSON cannot represent exactly is also stored as EDN (see `runner/imported_history.py`).
+    # JSON cannot represent every imported history exactly.
+    # Such a history also has an EDN copy, which is checked instead (see `runner/imported_history.py`).
     exact_copy = history.with_suffix(".edn")
     if run.imported_from and exact_copy.is_file():
         return [HistoryToCheck(exact_copy, settings.workload)]
@@ -107,7 +108,7 @@ def _read_workload_names(history: Path) -> set[str]:
 
 
 def describe_violation_not_visible_in_history(history: Path) -> str | None:
-    """Returns a note if the history's run had a violation that the history does not show, such as a node's crash."""
+    """Returns a warning if the run that recorded this history failed for another reason, such as a node's crash."""
     run = _read_run_of_history(history)
     if run is None:
         return None
@@ -121,9 +122,9 @@ def describe_violation_not_visible_in_history(history: Path) -> str | None:
 
 
 def find_run_consistency_model(history: Path, settings: CheckSettings) -> str | None:
-    """Returns the consistency model that the store promised in the history's run.
+    """Returns the consistency model with which the original run checked this history.
 
-    Returns None if the history is not from a run, or if the user's options request a different check than the run's.
+    Returns None if the history is not from a run, or if the user's options request a different check.
     """
     run = _read_run_of_history(history)
     overrides = (
@@ -159,10 +160,11 @@ def recheck_history_with_run_settings(
     if isinstance(parsed, Verdict):
         return parsed
     content = history.read_bytes()
-    # If the parser gave no warning, the last line is complete. It is then used even if it lacks its newline.
+    # The parser warns about a truncated last line.
+    # Without a warning, a newline is added so that the last line is decoded too.
     events = decode_json_lines(content if parsed.warnings else content + b"\n")
     if settings.workload not in parsed.workloads():
-        # Returning None selects the ordinary check, which reports that the workload has no operations.
+        # The caller then falls back to the normal check, which reports that the workload has no operations.
         return None
     for line_number, event in enumerate(events, 1):
         if missing := [field for field in REQUIRED_EVENT_FIELDS if field not in event]:

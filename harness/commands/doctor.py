@@ -47,7 +47,7 @@ class DoctorCheck(msgspec.Struct, frozen=True):
     subject: str = msgspec.field(name="what")
     works: bool
     message: str = msgspec.field(name="says")
-    # These two fields are set only for the check of a fault type on a cluster.
+    # `cluster` and `fault_type` are set only if the check injected a fault into a cluster.
     cluster: str = ""
     fault_type: str = msgspec.field(default="", name="family")
 

@@ -72,10 +72,10 @@ class Claim(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # The anomaly counts as reproduced if a run violates one of these rules.
     confirming_rules: tuple[str, ...] = msgspec.field(default=(), name="shows")
     max_runs: Annotated[int, msgspec.Meta(ge=1)] = msgspec.field(default=10, name="runs")
-    # Why Splitbrain cannot test for the anomaly. If this is set, the table has no run options and no rules.
+    # Why Splitbrain cannot test for the anomaly. If this is set, `run_options` and `confirming_rules` are empty.
     untestable_reason: str = msgspec.field(default="", name="untried")
-    # The store settings, as NAME=VALUE, under which the anomaly was reported. With other values, the same violation
-    # would have a different cause. So the user's --set may override settings in `run_options`, but not these.
+    # The store settings (NAME=VALUE) that the published analysis used.
+    # The user's --set cannot override them, because a violation under other settings would have a different cause.
     required_settings: tuple[str, ...] = msgspec.field(default=(), name="requires")
 
     def __post_init__(self) -> None:
@@ -230,7 +230,7 @@ def _run_in_subprocess(options: list[str]) -> RunResult:
         typer.Exit: The run could not start, and has already printed the reason.
         KeyboardInterrupt: The user has pressed Ctrl-C.
     """
-    # The wrapper program makes the kernel kill the child process if this process is killed.
+    # `pdeathsig` sets PR_SET_PDEATHSIG, so that the kernel kills the run if this process dies.
     wrapper = [sys.executable, "-I", "-S", pdeathsig.__file__, str(os.getpid())]
     argv = [*wrapper, sys.executable, "-P", "-m", "splitbrain", "run", *options, "--json"]
     # Ctrl-C reaches the run too. This process waits until the run has shut down its cluster.

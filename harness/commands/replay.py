@@ -84,8 +84,8 @@ def run_cli_command(
         source = replace(source, scenario=replace_scenario_fields(source.scenario, skip_adapter_check=True))
     plan = source.scenario.plan
     if not cluster:
-        # The simulator cannot crash a node at a chosen file system call. Multi-step faults and maintenance operations
-        # also behave differently there. So runs with such faults are replayed on their original type of cluster.
+        # Runs with scripted faults are replayed on their original type of cluster. The simulator cannot crash a node at
+        # a chosen file system call, and it runs multi-step faults and maintenance operations differently.
         cluster = "sim" if plan.system == BUILTIN and not has_scripted_faults(source.scenario) else plan.cluster
     folder, progress = Path(out).absolute(), make_progress_reporter()
     if cluster != "sim":

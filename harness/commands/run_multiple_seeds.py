@@ -16,7 +16,7 @@ from splitbrain.harness.runner.run import ReportPolicy, run_plan
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.progress import make_progress_reporter
 
-# To predict which run is the last one, the next run is assumed to take this many times the average so far.
+# A safety factor for predicting whether another run fits the time budget. It multiplies the average run time.
 RUN_DURATION_MARGIN = 1.2
 
 

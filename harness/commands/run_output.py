@@ -93,8 +93,8 @@ def _print_pages_and_commands(record: RunResult) -> None:
     if (visualiser := page.with_name(VISUALISER_FILE)).is_file():
         print_lines_with_label("visualiser", str(visualiser))
     print_lines_with_label("again", record.command)
-    # On real nodes, chaos chooses faults based on what earlier runs have tried. The same command would therefore choose
-    # other faults next time, and only `replay` repeats this run.
+    # On real nodes, `--faults chaos` chooses faults based on what earlier runs have tried.
+    # Repeating the command would inject different faults, so the `replay` command is printed.
     if (record.cluster == "sim" or record.coverage) and record.outcome == Outcome.VIOLATION and record.run:
         print_lines_with_label("replay", shlex.join([PROGRAM, "replay", relative_to_cwd(Path(record.run))]))
 

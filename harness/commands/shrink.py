@@ -104,15 +104,15 @@ def _choose_shrunk_scenario_path(scenario_path: Path) -> Path:
 def write_bug_report_and_exit(
     source: ReplaySource, budget_seconds: float, results: Path, out: str, *, json: bool, only_measure: bool = False
 ) -> NoReturn:
-    """Shrinks a failure on real nodes, and writes the folder with its bug report.
+    """Shrinks a failure on real nodes, and writes a bug report into a folder.
 
-    With `only_measure`, the scenario is not shrunk, and the runs only measure how often it fails.
+    With `only_measure`, the scenario is not shrunk. It is only rerun to measure how often it fails.
     """
     scenario, plan = source.scenario, source.scenario.plan
     require_writable_results_dir(Path(out) if out else adapter_folder(plan))
     failed_run = obtain_failed_run(source, results, make_progress_reporter())
     if only_measure and not source.scenario_path.is_file():
-        # The run was generated from a seed. That seed produces the same operations again, so they need not be stored.
+        # The run's seed generates the same operations again, so the scenario does not need to store them.
         periods = (plan.baseline_ns, plan.faults_end_ns, plan.faults_end_ns)
         scenario = replace_scenario_fields(scenario, operations=None, periods=periods)
     scratch_folder = results.absolute() / f"shrink-{os.getpid()}"
@@ -140,7 +140,10 @@ def _shrink_result_to_json(result: ShrinkResult, scenario_path: Path) -> dict[st
 
 
 def _print_shrink_result(result: ShrinkResult, target: Path) -> None:
-    """Prints the shrunk scenario. `target` is the scenario file of a simulated run, or else the bug report's folder."""
+    """Prints the steps of the shrunk scenario and where it was saved.
+
+    `target` is the scenario file if the run was simulated. For a run on real nodes, it is the bug report's folder.
+    """
     cluster = result.scenario.plan.cluster
     is_simulated = cluster == "sim"
     print_plain(f"{result.scenario.failure}: {result.before} -> {result.after}")

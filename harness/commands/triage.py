@@ -118,8 +118,8 @@ def find_campaign_folder(results: Path, name: str) -> Path:
     """
     all_folders = [path.parent for path in results.glob(f"*/{METADATA_FILE}")]
     if name:
-        # The symlink `results/NAME` is not created if a file or folder has that name. So the campaign's newest
-        # timestamped folder is tried too.
+        # The symlink `results/NAME` may be missing, because it never replaces a file or folder of that name.
+        # The campaign's newest folder is the fallback.
         latest = list_campaign_folders(results, name)[-1:] if results.is_dir() else []
         candidates = [path for path in (Path(name), results / name, *latest) if (path / METADATA_FILE).is_file()]
     else:
@@ -193,7 +193,7 @@ def _make_known_failure(group: GroupSummary, status: TriageStatus) -> KnownFailu
 
 def _update_group_status(group: GroupSummary, known: Sequence[KnownFailure]) -> GroupSummary:
     """Returns a failure group with its status and note updated from the list of known failures."""
-    # Summaries from earlier releases do not record which build had which signature.
+    # Old summaries lack `build_signatures`. Every build is then assumed to have had every signature.
     build_signatures = group.build_signatures or list(itertools.product(group.builds, group.all_signatures))
     status, note = (
         classify_failure_as_new_or_known(known, build_signatures),

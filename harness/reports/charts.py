@@ -108,7 +108,7 @@ def _build_fault_layer(run: RunFiles, run_seconds: float) -> alt.Chart:
 
 
 def _build_violation_layer(impossible: RecordedOperation, run_seconds: float) -> alt.Chart:
-    """Draws a vertical line at the invocation of the first impossible operation."""
+    """Draws a vertical line at the start of the first operation that the checker could not linearize."""
     rows = [{"t": round(impossible.start_ns / SECOND, 3), "what": "the first impossible operation"}]
     mark = alt.MarkDef("rule", color=VIOLATION_COLOUR, strokeWidth=2)
     return _build_time_series_layer(mark, rows, run_seconds, tooltip=["what:N", "t:Q"])

@@ -37,8 +37,8 @@ class CounterexampleRow(msgspec.Struct, frozen=True):
     start_ms: float = msgspec.field(name="start")
     end_ms: float | None = msgspec.field(name="end")
     node: str
-    # The model's state after the operation. For the operation that cannot be linearized, all states that were possible
-    # before it.
+    # The model's state after this operation.
+    # If the operation cannot be linearized, this lists the states that were possible before it.
     states: str
     impossible: bool
     # If the client retried the operation, this lists the node and the result of each attempt.
@@ -48,7 +48,10 @@ class CounterexampleRow(msgspec.Struct, frozen=True):
 
 
 class ContextFact(msgspec.Struct, frozen=True):
-    """A fact about the cluster at the time of a violation. `tone` names a fault type, whose colour the fact gets."""
+    """A fact about the cluster at the time of a violation, such as an active fault.
+
+    If `tone` names a fault type, the report shows the fact in that type's colour.
+    """
 
     name: str
     description: str = msgspec.field(name="says")
@@ -77,18 +80,19 @@ def _list_core_indices(verdict: dict[str, Any]) -> list[int]:
 
 
 def violating_operation(run: RunFiles) -> RecordedOperation | None:
-    """Returns the first operation that no valid order can explain.
+    """Returns the operation to blame for a violation.
 
-    If the checker named none, returns the operation of the counterexample that ended last.
+    This is the first operation that the checker could not linearize. If the checker named no such operation, it is the
+    counterexample's operation that ended last.
     """
     last_to_end = max(list_counterexample_operations(run), key=lambda operation: operation.last_event_ns, default=None)
     return find_impossible_operation(run) or last_to_end
 
 
 def find_dependency_cycle(run: RunFiles) -> list[tuple[RecordedOperation, str]]:
-    """Returns the transactions of the verdict's dependency cycle, each with the reason why it must precede the next.
+    """Returns the cycle of transactions that the checker found, or [] if the counterexample is not a cycle.
 
-    Returns [] if the checker's counterexample is not such a cycle.
+    Each transaction is paired with the reason why it must come before the next one.
     """
     verdict = run.invalid_verdict or {}
     core_indices = _list_core_indices(verdict)
@@ -218,7 +222,10 @@ def faults_active_at_violation(run: RunFiles) -> list[RecordedFault]:
 
 
 def _find_violation_interval_ns(run: RunFiles) -> tuple[int, int] | None:
-    """Returns the start and the end of the violating operation, or twice the time at which an invariant broke."""
+    """Returns when the violation happened, as (start, end).
+
+    This is the time span of the violating operation. For a broken invariant, the start and the end are equal.
+    """
     if operation := violating_operation(run):
         return operation.start_ns, operation.last_event_ns
     if broken := run.broken_invariant:

@@ -67,7 +67,7 @@ class TileRow(msgspec.Struct, frozen=True):
 class CoverageMap(msgspec.Struct, frozen=True):
     """The faults and crash points that have been tried on a store, and those that have not.
 
-    `recent` has the totals of the displayed run or campaign. `so_far` includes all earlier runs too.
+    `recent` counts only the run or campaign that the report is about. `so_far` counts all earlier runs too.
     """
 
     recent: SearchTotals
@@ -90,8 +90,8 @@ class CoverageMap(msgspec.Struct, frozen=True):
     def depth(self) -> SearchDepth:
         """Rates how thoroughly the store has been tested.
 
-        The fraction of tried crash points and the fraction of tried fault variants are computed separately. The smaller
-        one counts, so that many tried crash points cannot hide untried faults.
+        Two fractions are computed: that of the crash points tried, and that of the fault variants tried. The smaller
+        fraction decides, so that many tried crash points cannot hide untried faults.
         """
         shares = [count_tried_faults(tiles) / len(tiles) for tiles in (self.points, self.kinds) if tiles]
         share = min(shares, default=0.0)

@@ -91,7 +91,11 @@ def _describe_tries(tiles: Sequence[Tile]) -> str:
 
 
 def _list_untried_names(coverage: CoverageMap) -> list[str]:
-    """Lists what has never been tried: the number of crash points, then whole fault types, then single variants."""
+    """Lists the faults that no run has injected yet.
+
+    The list starts with the number of untried crash points. Wholly untried fault types follow, and then the untried
+    variants of the other types.
+    """
     untried_points = len(coverage.points) - count_tried_faults(coverage.points)
     names = []
     if untried_points:

@@ -53,7 +53,7 @@ def _format_one_way_links(links: set[tuple[str, str]]) -> str:
 
 
 def format_evidence_lines(evidence: dict[str, Any], omit: Collection[str] = ()) -> list[str]:
-    """Returns one `name: value` line for each item of a fault's evidence. A large table of counters is summed up."""
+    """Formats the observations that show a fault's effect as `name: value` lines. Many counters become one sum."""
     lines = []
     for name, value in evidence.items():
         if name in omit:
@@ -67,7 +67,7 @@ def format_evidence_lines(evidence: dict[str, Any], omit: Collection[str] = ()) 
 
 
 def _is_large_counter_table(name: str, value: Any) -> bool:
-    """Returns whether a value maps many nodes or links to counts. Process ids are integers too, but not counts."""
+    """Returns whether `value` is a dict with too many counters to list. A dict of process ids does not count."""
     if not isinstance(value, dict) or len(value) <= MAX_LISTED_COUNTERS or "pid" in name:
         return False
     return all(isinstance(count, int) and not isinstance(count, bool) for count in value.values())

@@ -32,13 +32,15 @@ MIN_LINES_PER_NODE = 4
 MAX_LINE_LENGTH = 260
 LOG_TAIL_LINES = 15
 
-# Log lines are ranked by their time from the violation divided by one of these weights. A higher weight ranks better.
+# The weights of the kinds of log line. A line's distance in time from the violation is divided by its weight, and the
+# lines with the smallest results are shown.
 WRITTEN_VALUE_WEIGHT = 1000.0
 STATE_CHANGE_WEIGHT = 6.0
 ERROR_WEIGHT = 3.0
 ORDINARY_WEIGHT = 1.0
 MAX_ORDINARY_LINE_DISTANCE_NS = 300 * MILLISECOND
-# This is added to each log line's time from the violation, so that weights also matter when that time is almost zero.
+# This is added to a log line's distance from the violation.
+# Otherwise a line at distance zero would always rank first, whatever its weight.
 BASE_DISTANCE_NS = 20 * MILLISECOND
 
 STATE_CHANGE_KEYWORDS = re.compile(
@@ -51,7 +53,8 @@ ERROR_KEYWORDS = re.compile(
     r"|truncat|corrupt|disconnect|unreach|stale|down\b",
     re.IGNORECASE,
 )
-# A message has at least one word. It is not indented, because an indented line continues the line before it.
+# Matches a log line that starts a message: it contains a word and is not indented.
+# Indented lines continue the previous message.
 MESSAGE_LINE = re.compile(r"\S.*[^\W\d]{2}")
 NUMBER_OR_HEX_ID = re.compile(r"\W*[\da-f]*\d\w*[\W\d]*")
 HIDDEN_JSON_LOG_FIELDS = frozenset({"ts", "time", "timestamp", "caller", "logger"})
@@ -68,7 +71,7 @@ class LogLine(msgspec.Struct, frozen=True):
 
 
 class PointOfInterest(NamedTuple):
-    """A time and a node around which log lines are relevant, such as the response of a node to a client."""
+    """The time and the node of an event in a violation. Log lines near this event are likely to be relevant."""
 
     at_ns: int
     node: str
@@ -107,10 +110,10 @@ def select_violation_log_lines(run: RunFiles) -> list[LogLine]:
 
 
 def score_log_line_distance_ns(line: LogLine, points: Collection[PointOfInterest]) -> float:
-    """Scores a log line by how close in time it is to an event of the violation. A lower score is more relevant.
+    """Returns a score for how far a log line is from the violation. A lower score means a more relevant line.
 
-    The score is the time to the nearest of `points`, divided by the line's weight. The time counts double if the line
-    comes from a different node than the event.
+    The score is the time to the nearest event in `points`, divided by the line's weight. The time counts double if the
+    line and the event are from different nodes.
     """
     distances_ns = (abs(line.at_ns - point.at_ns) * (1 if line.node == point.node else 2) for point in points)
     return (min(distances_ns) + BASE_DISTANCE_NS) / line.weight
@@ -184,7 +187,7 @@ def _rank_line_groups(groups: list[list[LogLine]], points: Collection[PointOfInt
 
 def _pick_representative_line(similar_lines: list[LogLine], points: Collection[PointOfInterest]) -> LogLine:
     if similar_lines[0].weight == WRITTEN_VALUE_WEIGHT:
-        # The first mention of a written value shows when the node received that value.
+        # Of the lines that mention a client's value, the earliest shows when the node received that value.
         return min(similar_lines, key=lambda line: line.at_ns)
     nearest = min(similar_lines, key=lambda line: score_log_line_distance_ns(line, points))
     # A message that a node logs all the time is less informative, so repetitions reduce its weight.

@@ -34,8 +34,8 @@ MAX_DIAGRAM_MESSAGES = 100
 MAX_DIAGRAM_LANES = 9
 # Nodes may still replicate an operation after its response, so the diagram of one operation continues for this long.
 REPLICATION_WINDOW_NS = 500 * MILLISECOND
-# Messages are matched to operations by the values that they carry. A value is useless for that if more than this many
-# operations used it.
+# A message is attributed to the operation whose value it carries.
+# Values that more than this many operations wrote are too ambiguous for that, and are ignored.
 MAX_USES_OF_DISTINCTIVE_VALUE = 10
 # These fields of a message body belong to the protocol, and never contain a value that a client wrote.
 PROTOCOL_FIELDS = frozenset({"type", "msg_id", "in_reply_to", "key"})
@@ -99,7 +99,7 @@ def collect_messages(folder: Path) -> str:
 
 
 def _pair_sends_with_arrivals(logs: Iterable[Path]) -> Iterator[tuple[_MessageLogLine, _MessageLogLine | None]]:
-    """Yields each send with its arrival, and finally each send that has no arrival."""
+    """Yields a (send, arrival) pair of log lines for each message. Lost messages come last, with None as arrival."""
     unpaired: dict[tuple[str, int], _MessageLogLine] = {}
     for line in heapq.merge(*(iter_jsonl_records(log, _MessageLogLine) for log in logs), key=lambda line: line.at_ns):
         message_id = line.src, line.sent_ns or line.at_ns
@@ -114,10 +114,10 @@ def _pair_sends_with_arrivals(logs: Iterable[Path]) -> Iterator[tuple[_MessageLo
 
 
 def _estimate_run_start_ns(run: RunFiles, client_logs: Iterable[Path]) -> int:
-    """Returns the start of the run on the clock of the message logs.
+    """Estimates when the run started, on the clock of the message logs.
 
-    A client sends a request only after the history has recorded its invocation, so the smallest difference between
-    these two times is the best estimate. A run without operations starts at its first message.
+    A request's send time minus its invocation time in the history gives the start, plus a small delay. The smallest
+    such difference is therefore the best estimate. A run without operations starts at its first message.
     """
     invocation_ns_by_op = {operation.invocation.op: operation.start_ns for operation in run.operations}
     sends = [line for log in client_logs for line in iter_jsonl_records(log, _MessageLogLine) if line.dest]
@@ -126,7 +126,10 @@ def _estimate_run_start_ns(run: RunFiles, client_logs: Iterable[Path]) -> int:
 
 
 def select_diagram_messages(run: RunFiles) -> MessageExtract | None:
-    """Returns the messages behind a run's violation, or those of its first update. Returns None if there are none."""
+    """Selects the network messages for a report's sequence diagram, or returns None if there are none.
+
+    The diagram shows the operations of the counterexample. Without a counterexample, it shows the run's first update.
+    """
     if verdict := run.invalid_verdict:
         core = [*(verdict.get("core") or []), verdict.get("first_impossible") or {}]
         op_ids = {str(op["op"]) for op in core if op.get("op")}
@@ -197,9 +200,12 @@ def _limit_diagram_lanes(messages: list[RecordedMessage]) -> list[RecordedMessag
 
 
 def _format_message_statistics(run: RunFiles) -> str:
-    """Returns messages per operation and propagation delays, the figures by which Maelstrom users compare programs."""
+    """Returns a sentence with the number of messages per operation and the time that values took to reach all nodes.
+
+    Maelstrom users compare their programs by these numbers.
+    """
     message_count = sum(CLIENTS_LANE not in _source_and_target_lanes(message) for message in _iter_run_messages(run))
-    # The reads after the last update do not count, because the harness only sends them to wait for convergence.
+    # Reads after the last update are not counted as operations. They only wait for the nodes to converge.
     update_numbers = (
         number
         for number, operation in enumerate(run.operations, start=1)
@@ -216,7 +222,10 @@ def _format_message_statistics(run: RunFiles) -> str:
 
 
 def _measure_propagation_delays_ns(operations: Iterable[RecordedOperation]) -> list[int]:
-    """Returns, for each element of a set, the time from its acknowledgement to the last read that missed it."""
+    """Returns how long each element that was added to a set took to become visible.
+
+    The delay lasts from the acknowledgement of the add until the last read that lacked the element.
+    """
     successful = [operation for operation in operations if operation.type == "ok"]
     acknowledged_ns = {
         add.invocation.value: add.last_event_ns
@@ -230,7 +239,7 @@ def _measure_propagation_delays_ns(operations: Iterable[RecordedOperation]) -> l
         observed = set(result) if isinstance(result, list) else set()
         for element in acknowledged_ns.keys() - observed:
             delays_ns.append(max(0, read.start_ns - acknowledged_ns.pop(element)))
-    # No read missed the remaining elements, so their delay is zero.
+    # The elements still in `acknowledged_ns` appeared in every later read, so their propagation delay is zero.
     return delays_ns + [0] * len(acknowledged_ns)
 
 
@@ -258,7 +267,10 @@ def _lane_of_participant(name: str) -> str:
 
 
 def _list_traceable_values(operation: RecordedOperation) -> list[Any]:
-    """Returns the values by which an operation's messages can be recognized: those it wrote, or the id it generated."""
+    """Returns the values that an operation wrote, or the id that it generated.
+
+    Messages that contain these values are attributed to the operation.
+    """
     invocation, completion = operation.invocation, operation.completion
     if invocation.f == "generate":
         if completion and completion.type == "ok":

@@ -44,9 +44,9 @@ def _list_fault_intervals(run: RunFiles, families: Collection[str]) -> list[Node
 
 
 def _list_scripted_intervals(run: RunFiles, start_action: str, end_action: str) -> list[NodeInterval]:
-    """Returns the intervals between two steps of a multi-step fault, such as a kill and the following restart.
+    """Returns the intervals in which a multi-step fault affected a node, such as from a kill until the restart.
 
-    Such a fault records each of its actions in faults.jsonl with the phase `step`.
+    Each interval lasts from `start_action` to `end_action`. faults.jsonl records these actions with the phase `step`.
     """
     faults = (*run.faults, *run.unreached_faults)
     steps = [record for fault in faults for record in fault.phases if record.phase == FaultPhase.STEP]
@@ -63,7 +63,10 @@ def _list_scripted_intervals(run: RunFiles, start_action: str, end_action: str) 
 
 
 def _end_pause_at_downtime(pause: NodeInterval, downtimes: Iterable[NodeInterval]) -> NodeInterval:
-    """Ends a pause when its node goes down. If the node was already down, the result ends before it starts."""
+    """Shortens a node's pause so that it ends when the node goes down.
+
+    If the node was already down, the returned interval ends before it starts.
+    """
     end_times_ns = [
         downtime.start_ns
         for downtime in downtimes

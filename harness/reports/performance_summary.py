@@ -25,7 +25,7 @@ PHASE_LABELS = {
     "during": "during the faults",
     "after": "after the faults",
 }
-# A period without successful writes is blamed on a fault that starts up to this long after the last acknowledged write.
+# A write outage is blamed on a fault if the fault starts within this time after the last successful write.
 MAX_FAULT_DELAY_SECONDS = 0.5
 
 
@@ -39,7 +39,7 @@ class LatencyRow(msgspec.Struct, frozen=True):
 
 
 class PerformanceSummary(msgspec.Struct, frozen=True):
-    """The figures around a report's charts. Each key figure is a label and a formatted value."""
+    """The numbers in the performance section of a report. Each key figure is a pair of a label and a value."""
 
     key_figures: list[tuple[str, str]] = []
     latency_rows: list[LatencyRow] = []
@@ -70,13 +70,13 @@ def _format_key_figures(operations: pd.DataFrame, run: RunFiles) -> list[tuple[s
 
 
 def _describe_longest_gap(run: RunFiles, write_gaps: pd.DataFrame) -> str:
-    """Returns a suffix that says when the longest gap between writes began, and during which fault."""
+    """Describes the longest period without a successful write: when it began, and which fault was active."""
     longest = write_gaps[write_gaps["kind"] == "longest"]
     if longest.empty:
         return ""
     start_seconds = float(longest["start_s"].iloc[0])
     text = f": from {start_seconds:.1f} s on"
-    # The election timeout is only known for the built-in store.
+    # The gap is also given in election timeouts, but only for the built-in store, whose timeout is known.
     if run.stored_plan.get("system", BUILTIN) == BUILTIN and not run.imported_from:
         text += f", {float(longest['seconds'].iloc[0]) / ELECTION_TIMEOUT_SECONDS:.1f} election timeouts"
     window_ns = start_seconds * SECOND, (start_seconds + MAX_FAULT_DELAY_SECONDS) * SECOND

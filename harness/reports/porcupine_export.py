@@ -1,4 +1,4 @@
-"""Exports the key with a violation in the format of Porcupine's visualiser (visualization.go).
+"""Exports the history of the non-linearizable key for Porcupine's visualiser (visualization.go).
 
 Porcupine places operations by the order of their events, and not by their times. Event number n of the history gets the
 position 2n + 1. That leaves the even positions free for annotations about faults and elections.

@@ -188,7 +188,7 @@ RULE_BY_CHECK: dict[str, str] = {
     Check.LOG: "clean-log",
     Check.REPLICAS: "replicas-agree",
 }
-# These anomalies break a more specific rule than the consistency level that the store promised.
+# For these anomalies, a report quotes the specific rule given here, and not the store's consistency model.
 RULE_BY_ANOMALY = {
     history_rules.REFUSED: "failed-stays-failed",
     history_rules.LOST: "done-stays-done",

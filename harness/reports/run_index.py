@@ -71,9 +71,9 @@ class RunIndexRow(msgspec.Struct, frozen=True):
     wall_seconds: float
     reason: str
     command: str
-    run: str  # This is the path of the run's folder, relative to the results folder.
+    run: str  # The path of the run's folder, relative to the results folder.
     link: str  # This is the relative URL of the run's report, or "" if the run has no report.
-    # The failure signatures of the run. Runs whose violations have the same cause have the same value here.
+    # Labels for the run's violations, such as `stale-read/follower`. Runs that failed alike have the same value.
     kind: str = ""
 
 
@@ -255,7 +255,7 @@ def _read_index_row(metadata_path: Path, results: Path) -> RunIndexRow | None:
 
 
 def _read_build_name(metadata: dict[str, Any]) -> str:
-    """Returns the name of the tested build, or of the planned build if the run ended before it had one."""
+    """Returns the name of the build that a run tested. If the run ended early, this is the name in its settings."""
     build = metadata.get("build")
     tested_name = build.get("name") if isinstance(build, dict) else build
     planned_name = _convert_or_default(metadata.get("plan"), dict[str, Any], {}).get("build")

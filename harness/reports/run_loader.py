@@ -49,7 +49,7 @@ class _PlanSchema(msgspec.Struct):
 
 
 class _MetadataSchema(msgspec.Struct):
-    """The types of the fields in run.json that reports read. Each field is optional."""
+    """The expected types of the fields in run.json, for validation. Every field is optional."""
 
     plan: _PlanSchema | None = None
     build: dict[str, Any] | str | None = None
@@ -126,12 +126,15 @@ class RunFiles(msgspec.Struct):
 
     @property
     def has_raft_events(self) -> bool:
-        """Returns whether the nodes reported Raft events. Only then do reports mention terms."""
+        """Returns whether the nodes reported Raft events, such as role changes. If not, reports omit Raft terms."""
         return any(event.get("kind") == "role" for event in self.cluster_events)
 
     @property
     def log_clock_start_ns(self) -> int | None:
-        """Returns the run's start on the clock that timestamps log lines, or None if the logs have no timestamps."""
+        """Returns the time at which the run started, on the clock that the nodes' log lines are stamped with.
+
+        Returns None if the log lines have no timestamps.
+        """
         return next((event["clock"] - event["t"] for event in self.events_of_kind(LOG_TIMES_START_EVENT)), None)
 
     @property
@@ -149,9 +152,10 @@ class RunFiles(msgspec.Struct):
 
     @property
     def broken_invariant(self) -> BrokenInvariantAt | None:
-        """Returns the earliest broken invariant, failed assertion or crash of a run that ended in a violation.
+        """Returns the run's earliest broken invariant, failed assertion or node crash.
 
-        Returns None if the time of the violation is unknown, or if an invalid history proves the violation.
+        Returns None if the run had no violation, if the checker rejected the history, or if no event gives the
+        violation's time.
         """
         if self.metadata.get("outcome") != Outcome.VIOLATION or self.invalid_verdict is not None:
             return None
@@ -207,7 +211,10 @@ def list_elections(run: RunFiles) -> list[NodeInterval]:
 
 
 def _find_verdict_of_finding(verdicts: list[dict[str, Any]], finding: Finding) -> dict[str, Any] | None:
-    """Prefers the verdict with the finding's explanation, and then a verdict on the finding's workload."""
+    """Returns the checker's verdict from which a finding was made.
+
+    The best match is a verdict with the same explanation. The next best is a verdict on the same workload.
+    """
     identifiers = (finding.evidence, finding.subject)
     return max(
         verdicts,
@@ -259,8 +266,8 @@ def _read_verdicts(checks_folder: Path, warnings: list[str]) -> list[dict[str, A
         except JSON_DECODE_ERRORS:
             warnings.append(f"checks/{path.name} is incomplete, and was skipped")
             continue
-        # A verdict about all keys at once, such as a wrong total in the bank workload, names no key. Reports then show
-        # the key of the operation that could not be linearized, unless that is a transaction over several keys.
+        # Some verdicts name no key, such as a wrong total in the bank workload. Reports then show the key of the first
+        # impossible operation. Transactions are skipped, because they may have several keys.
         first_impossible = verdict.get("first_impossible") or {}
         if verdict.get("key") is None and first_impossible.get("f") != "txn":
             verdict["key"] = first_impossible.get("key")
@@ -289,7 +296,7 @@ def _group_phases_by_fault(lines: Iterable[dict[str, Any]]) -> list[RecordedFaul
         fault_id = str(line.get("fault", "?"))
         kind = str(line.get("kind", ""))
         fault = faults.setdefault(fault_id, RecordedFault(fault_id, str(line.get("family", "")), kind, kind))
-        # The description from a later line wins, because the fault's target node is not yet known in the first line.
+        # A fault's first line in faults.jsonl cannot name the target node yet, so later descriptions replace it.
         fault.description = str(line.get("says") or fault.description)
         fault.resolved = {**fault.resolved, **(line.get("resolved") or {})}
         phase, at_ns = str(line.get("phase", "")), int(line.get("t", 0))

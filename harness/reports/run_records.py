@@ -88,7 +88,7 @@ class RecordedOperation(msgspec.Struct):
 
     @property
     def node(self) -> str:
-        """Returns the node that received the last attempt, or "" if that node is unknown."""
+        """Returns the node to which the client last sent this operation, or "" if that node is unknown."""
         if self.completion:
             return self.completion.node
         return ""
@@ -110,7 +110,7 @@ class RecordedOperation(msgspec.Struct):
 
 
 class FaultPhaseRecord(msgspec.Struct, frozen=True):
-    """One line of faults.jsonl: a stage in a fault's life, such as installed or healed, and the evidence for it."""
+    """One line of faults.jsonl. It records that a fault reached a stage, such as installed or healed."""
 
     phase: str
     at_ns: int
@@ -131,11 +131,17 @@ class RecordedFault(msgspec.Struct):
     resolved: dict[str, Any] = {}
 
     def phase_time_ns(self, *phases: str) -> int | None:
-        """Returns when the fault reached the first of the given stages, such as healed, or None if it reached none."""
+        """Returns the time at which the fault reached a stage, such as healed.
+
+        The given stages are tried in order. Returns None if the fault reached none of them.
+        """
         return next((record.at_ns for phase in phases for record in self.phases if record.phase == phase), None)
 
     def phase_evidence(self, *phases: str) -> dict[str, Any]:
-        """Returns the observations that were recorded for the first of the given stages of the fault that has any."""
+        """Returns what the harness observed at a stage of the fault, such as installed or healed.
+
+        The given stages are tried in order, and the first one that has observations is used.
+        """
         evidence_by_phase = {record.phase: record.evidence for record in self.phases}
         return next((evidence_by_phase[phase] for phase in phases if evidence_by_phase.get(phase)), {})
 
@@ -213,7 +219,7 @@ class NodeInterval(msgspec.Struct, frozen=True):
 
 
 class BrokenInvariantAt(msgspec.Struct, frozen=True):
-    """The first observation that an invariant was broken, that an assertion failed, or that a node crashed.
+    """When and where an invariant was first broken, an assertion failed, or a node crashed.
 
     `node` is empty if no single node is responsible. `rule` is empty for an assertion or a crash.
     """

@@ -238,7 +238,8 @@ def _compress_vega_bundle() -> Markup:
 def _format_rerun_command(run: RunFiles) -> str:
     """Returns the command that repeats a run.
 
-    If the run's faults depended on what earlier runs had tried, its original command would now choose other faults.
+    This is `replay` for a failing run whose faults depended on earlier runs. Its original command would now choose
+    different faults.
     """
     if run.coverage is not None and recorded_outcome(run) == Outcome.VIOLATION:
         return shlex.join([PROGRAM, "replay", path_to_text(os.path.relpath(run.folder))])
@@ -280,10 +281,10 @@ def _summarize_duration(run: RunFiles) -> str:
 
 
 def _explain_violation_below_headline(run: RunFiles, *, has_table: bool) -> list[str]:
-    """Returns the sentences of the explanation that neither the banner nor the counterexample's table repeats."""
+    """Returns the sentences that explain a violation, except those already in the report's headline or table."""
     sentences = explain_outcome(run)
     if has_table:
-        # The checker's explanation defines its transactions after "Let:". The report's table already lists them.
+        # The checker's sentence with "Let:" lists the transactions. It is dropped because the table lists them too.
         return [sentence for sentence in sentences if "Let:" not in sentence][1:]
     if run.invalid_verdict:
         return sentences
@@ -291,7 +292,7 @@ def _explain_violation_below_headline(run: RunFiles, *, has_table: bool) -> list
 
 
 def _explain_pass(run: RunFiles) -> str:
-    """Returns the evidence behind a pass: the size of the history, the confirmed faults and the met criteria."""
+    """Explains why a run passed: how much was checked, which faults took effect, and which criteria were met."""
     guarantee = run.findings[0].promise if run.findings else "as promised"
     if guarantee == "linearizable":
         guarantee += ": a single correct machine could have given all responses"
@@ -311,7 +312,10 @@ def _explain_pass(run: RunFiles) -> str:
 
 
 def _compute_budget_seconds_per_check(run: RunFiles) -> float | None:
-    """Returns the time limit of each history check, or None for a simulated run, whose checks count steps instead."""
+    """Returns how many seconds the checker had for each workload's history.
+
+    Returns None for a simulated run, where the checker is limited by a number of steps instead.
+    """
     if run.metadata.get("cluster") == "sim":
         return None
     plan = run.stored_plan

@@ -168,7 +168,7 @@ def _select_rows_unless_all(table: pd.DataFrame, column: str, value: str) -> pd.
 
 
 def _label_fault_phases(times_ns: pd.Series[int], faults: list[RecordedFault]) -> pd.Series[str]:
-    """Labels each time as `before` the first fault's start, `after` the last fault's end, or `during` the faults."""
+    """Labels each timestamp as `before`, `during` or `after` the faults. Pauses between faults count as `during`."""
     labels = pd.Series("before", index=times_ns.index, dtype="str")
     if faults:
         first_start_ns = min(fault.start_ns for fault in faults)
@@ -204,7 +204,7 @@ def _build_availability_table(operations: pd.DataFrame) -> pd.DataFrame:
 
 
 def build_unavailability_table(run: RunFiles) -> pd.DataFrame:
-    """Returns the longest period without an acknowledged write, and the period after each kill of a leader."""
+    """Returns a table of write outages: the longest one of the run, and the one after each kill of a leader."""
     updates = [operation for operation in run.operations if operation.invocation.f in UPDATES]
     rows = []
     for gap in (*_find_longest_write_gap(updates), *_find_gaps_after_leader_kills(run, updates)):
@@ -216,7 +216,7 @@ def build_unavailability_table(run: RunFiles) -> pd.DataFrame:
 
 def _find_longest_write_gap(updates: list[RecordedOperation]) -> Iterator[_WriteGap]:
     boundaries_ns = [0, *sorted(update.last_event_ns for update in updates if update.type == "ok")]
-    # The last invocation is a boundary too, so that a store which stops acknowledging writes for good shows a gap.
+    # If the store never acknowledges a write again, the final gap ends at the last attempted write.
     last_invocation_ns = max((update.start_ns for update in updates), default=0)
     boundaries_ns.append(max(last_invocation_ns, boundaries_ns[-1]))
     start_ns, end_ns = max(itertools.pairwise(boundaries_ns), key=lambda pair: pair[1] - pair[0])

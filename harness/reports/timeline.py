@@ -125,7 +125,10 @@ class TimelineData(msgspec.Struct, rename="camel"):
 def build_timeline_data(
     run: RunFiles, max_operations: int = MAX_EMBEDDED_OPERATIONS, *, core_only: bool = False
 ) -> TimelineData:
-    """Returns the data of a run's timeline. With `core_only`, only the counterexample's operations are embedded."""
+    """Returns the data from which a report draws the run's timeline.
+
+    With `core_only`, the timeline has only the operations of the counterexample.
+    """
     verdict = run.invalid_verdict
     violated_key = (verdict or {}).get("key")
     core = list_counterexample_operations(run)
@@ -227,7 +230,10 @@ def _index_or_minus_one(items: Sequence[object], item: object) -> int:
 def _build_operation_columns(
     operations: list[RecordedOperation], core_indices: set[int]
 ) -> tuple[OperationColumns, list[str], list[str]]:
-    """Returns the columns, together with the distinct keys and the distinct tooltips that the columns refer to."""
+    """Converts operations into one list per field, which keeps the page small.
+
+    Also returns the distinct keys and the distinct tooltips. The operations refer to them by index.
+    """
     columns = OperationColumns()
     key_indexes: dict[str, int] = {}
     tooltip_indexes: dict[str, int] = {}

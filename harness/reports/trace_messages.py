@@ -39,7 +39,10 @@ MESSAGE_TEMPLATES = {
 
 
 def find_causal_messages(run_folder: Path, node: str, clock_offset_ns: int) -> list[VisualiserEvent]:
-    """Returns the messages that led to a node's last step, oldest first. An empty `node` stands for any node."""
+    """Returns the chain of messages that caused the last simulated event on `node`, oldest first.
+
+    If `node` is "", the chain ends at the last event of the whole run.
+    """
     records = read_gzipped_jsonl(run_folder / TRACE_FILE, dict[str, Any])
     last_step_index = next((record["i"] for record in reversed(records) if node in {"", record["n"]}), -1)
     unvisited_indices = {last_step_index}
@@ -62,9 +65,9 @@ def find_causal_messages(run_folder: Path, node: str, clock_offset_ns: int) -> l
 
 
 def _to_message_event(record: Mapping[str, Any], arrival_ns: int, clock_offset_ns: int) -> VisualiserEvent:
-    """Converts a traced message into an event for the diagram.
+    """Converts a message from the simulator's trace into an event for the sequence diagram.
 
-    The event's time is when the message was sent, or just before its arrival if it was delayed for long.
+    A message is normally drawn at the time when it was sent. A long-delayed message is drawn just before its arrival.
     """
     shown_at_ns, delay_seconds = record["t"], 0.0
     if arrival_ns - record["t"] > MAX_NORMAL_DELAY_NS:

@@ -51,7 +51,7 @@ RESTART_PHRASES = {"kill": "after it had been killed", "power": "after a power c
 
 
 class _CauseOfOperation(NamedTuple):
-    """A sentence about a cause, and the operation that the cause affected."""
+    """An operation, and a sentence that says what may have made it go wrong, such as a partition."""
 
     operation: RecordedOperation
     sentence: str
@@ -84,7 +84,10 @@ def explain_violation_causes(run: RunFiles) -> list[str]:
 
 
 def describe_responding_node(run: RunFiles) -> str | None:
-    """Returns a sentence about the node that gave the impossible response and its role, or None if it is unknown."""
+    """Returns a sentence that says which node gave the wrong response, and whether that node was the leader.
+
+    Returns None if the node is unknown.
+    """
     operation = violating_operation(run)
     if operation is None or not operation.node:
         return None
@@ -106,7 +109,7 @@ def describe_responding_node(run: RunFiles) -> str | None:
 
 
 def _find_missing_updates(run: RunFiles, impossible: RecordedOperation | None) -> list[RecordedOperation]:
-    """Returns the completed updates of the counterexample whose values the impossible operation did not observe."""
+    """Returns the counterexample's completed updates that are missing from the result of the `impossible` operation."""
     updates = [
         core for core in list_counterexample_operations(run) if not core.is_read and core.type != "info" and core.node
     ]
@@ -125,7 +128,7 @@ def _may_have_observed(observer: RecordedOperation, update: RecordedOperation) -
     else:
         observed = None
     if update.invocation.f == "add" and type(observed) is int:
-        # The sum in a counter does not reveal which increments it includes.
+        # A read of a counter returns only a sum, so it may include any increment.
         return True
     if isinstance(observed, list):
         return written in observed
@@ -135,7 +138,11 @@ def _may_have_observed(observer: RecordedOperation, update: RecordedOperation) -
 def _collect_node_causes(
     run: RunFiles, impossible: RecordedOperation | None, missing_updates: list[RecordedOperation]
 ) -> list[_CauseOfOperation]:
-    """Returns what happened to the nodes that acknowledged the missing updates or gave the impossible response."""
+    """Collects possible causes of a violation, such as a partition or a restart of a node.
+
+    Two kinds of node are examined: those that acknowledged a lost update, and the one that gave the impossible
+    response.
+    """
     update_causes = [
         _CauseOfOperation(update, sentence)
         for update in missing_updates
@@ -198,10 +205,10 @@ def _explain_crash_before_liveness_failure(run: RunFiles) -> list[str]:
 def _explain_relevant_crash(
     run: RunFiles, missing_updates: list[RecordedOperation], violating: RecordedOperation
 ) -> list[str]:
-    """Describes the crash, injected at a file system call, that most likely caused the violation.
+    """Describes the injected crash that most likely caused the violation.
 
-    That is the first such crash after a lost update was acknowledged. If there is none, it is the last crash of the
-    node that gave the wrong response.
+    Only crashes at file system calls are considered. If an acknowledged update was lost, the first crash after the
+    acknowledgement is chosen. Otherwise it is the last crash of the node that gave the wrong response.
     """
     crashes = [crash for crash in _list_crashes_at_points(run) if crash.at_ns <= violating.last_event_ns]
     if acknowledged := _filter_acknowledged_before(missing_updates, violating):
@@ -219,7 +226,7 @@ def _explain_relevant_crash(
 def _filter_acknowledged_before(
     operations: list[RecordedOperation], later: RecordedOperation
 ) -> list[RecordedOperation]:
-    """Returns the operations that had succeeded before `later` was invoked."""
+    """Returns the operations that had succeeded before the operation `later` started."""
     return [earlier for earlier in operations if earlier.type == "ok" and earlier.last_event_ns <= later.start_ns]
 
 
@@ -281,7 +288,7 @@ def _explain_recent_restart(run: RunFiles, impossible: RecordedOperation, not_be
 
 
 def _explain_deposed_leader(run: RunFiles, impossible: RecordedOperation) -> Iterator[str]:
-    """Yields a sentence if the responding node still acted as leader after another node had won a higher term."""
+    """Yields a sentence if the wrong response came from a stale leader, after another node had won a higher term."""
     node, response_ns = impossible.node, impossible.last_event_ns
     successor = find_latest_election(run, response_ns)
     claims = [
@@ -296,12 +303,12 @@ def _explain_deposed_leader(run: RunFiles, impossible: RecordedOperation) -> Ite
     if run.has_raft_events:
         yield f"{node} had been deposed {delay} before: {successor.node} was elected at {election_time}."
     else:
-        # The leader of a store without Raft events is found by polling, so the election may have been earlier.
+        # The harness finds this store's leader by polling, so the election may have happened before the recorded time.
         yield f"{node} had been deposed at least {delay} before: {successor.node} led at {election_time}."
 
 
 def _may_be_newly_elected(run: RunFiles, operation: RecordedOperation) -> bool:
-    """Returns whether the operation's node may already have been leader before the next poll reported it as leader."""
+    """Returns whether the operation's node may have been a new leader that the harness's polling had not seen yet."""
     if run.has_raft_events:
         return False
     return any(
@@ -312,7 +319,10 @@ def _may_be_newly_elected(run: RunFiles, operation: RecordedOperation) -> bool:
 
 
 def _find_conflicting_read(run: RunFiles, impossible: RecordedOperation) -> RecordedOperation | None:
-    """Returns the last earlier read in the counterexample for which another node returned a different result."""
+    """Finds an earlier read in the counterexample that got a different result from a different node.
+
+    If there are several such reads, the last one is returned.
+    """
     for earlier in reversed(_filter_acknowledged_before(list_counterexample_operations(run), impossible)):
         is_from_other_node = earlier.node not in {"", impossible.node}
         if earlier.is_read and is_from_other_node and format_result(earlier) != format_result(impossible):
@@ -321,9 +331,10 @@ def _find_conflicting_read(run: RunFiles, impossible: RecordedOperation) -> Reco
 
 
 def _explain_conflicting_read(read: RecordedOperation, impossible: RecordedOperation) -> str:
-    """Describes two nodes that returned conflicting reads.
+    """Returns a sentence about two nodes that returned conflicting values for a read.
 
-    Either node may be at fault, because the write whose value the earlier read returned was never acknowledged.
+    The sentence blames neither node. The earlier read saw a write that was never acknowledged, so either read may be
+    the wrong one.
     """
     delay = _format_delay(impossible.start_ns - read.last_event_ns)
     return (
@@ -335,14 +346,18 @@ def _explain_conflicting_read(read: RecordedOperation, impossible: RecordedOpera
 def _explain_events_after_acknowledgement(
     run: RunFiles, update: RecordedOperation, impossible: RecordedOperation
 ) -> Iterator[str]:
-    """Yields what happened to the node that acknowledged a lost update, up to the time when the loss was observed."""
+    """Yields sentences about what happened to a node, such as a crash, after it acknowledged an update that was lost.
+
+    Only events before the loss was observed are included.
+    """
     node, acknowledged_ns = update.node, update.last_event_ns
     catch_up_ns = CATCH_UP_AFTER_RESTART_NS * _read_time_scale(run)
     for fault in run.faults:
         took_node_down = fault.family in NODE_DOWN_FAMILIES and fault.took_effect and node in fault.nodes
         if not took_node_down or not acknowledged_ns <= fault.start_ns < impossible.start_ns:
             continue
-        # A power cut can lose unsynced data of any age. Other crashes only explain the loss of a recent update.
+        # A power cut can lose an unsynced update of any age.
+        # Any other crash is only blamed for losing an update that was acknowledged shortly before.
         if fault.family == "power" or fault.start_ns - acknowledged_ns <= catch_up_ns:
             crash = NODE_DOWN_PHRASES.get(fault.family, f"went down ({fault.description})")
             delay = _format_delay(fault.start_ns - acknowledged_ns)
@@ -375,7 +390,7 @@ def _explain_last_unobserved_update(
 
 
 def _quote_most_relevant_log_line(run: RunFiles, operation: RecordedOperation) -> list[str]:
-    """Quotes the line in the responding node's log that best explains an operation, if there is such a line."""
+    """Returns a sentence that quotes the log line most relevant to an operation, or [] if no line is relevant."""
     node, response_ns = operation.node, operation.last_event_ns
     lines = [line for line in select_violation_log_lines(run) if _may_explain_operation(line, operation)]
     if not lines:
@@ -397,7 +412,8 @@ def _may_explain_operation(line: LogLine, operation: RecordedOperation) -> bool:
         return True
     # Lines with negative times are the node's startup messages, which explain nothing.
     earliest_ns = max(0, operation.start_ns - MAX_LOG_LINE_DISTANCE_NS)
-    # The cause of a wrong read precedes the response, but an update can still get lost after its acknowledgement.
+    # Log lines after a read's response cannot explain the read.
+    # For an update, later lines matter too, because the update can be lost after its acknowledgement.
     latest_ns = operation.last_event_ns
     if not operation.is_read:
         latest_ns += MAX_LOG_LINE_DISTANCE_NS

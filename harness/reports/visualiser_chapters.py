@@ -24,8 +24,8 @@ from splitbrain.harness.reports.visualiser_steps import ClusterStateTracker, Vis
 from splitbrain.harness.util.units import SECOND
 
 MAX_STEPS_PER_CHAPTER = 40
-# Replication events are read from this long before a chapter starts, so that its first step shows the latest log
-# entries.
+# Log replication events are loaded from this long before a chapter of the animation starts.
+# The chapter's first picture then shows the nodes' current logs.
 REPLICATION_LOOKBACK_NS = SECOND
 
 

@@ -36,7 +36,7 @@ VIOLATION_CHAPTER_TITLE = "Where it broke"
 MAX_ELECTION_CHAPTERS = 4
 # The chapter about an election also shows up to this many failed elections that preceded it.
 MAX_FAILED_ELECTIONS = 3
-# Only a run with at most this many updates gets a chapter that shows every update.
+# The animation shows every update of a run only if the run has at most this many updates.
 MAX_UPDATES_IN_OVERVIEW = 10
 MAX_VALUE_LENGTH = 60
 # All nodes are expected to follow a new leader within this time after its election.
@@ -76,7 +76,7 @@ class _LogEntryFilter:
         self._nodes_that_committed: set[str] = set()
 
     def matches_event(self, event: VisualiserEvent) -> bool:
-        """Returns whether an event affects the log entry. Of a node's commit events, only the first one matches."""
+        """Returns whether an event appends, truncates or commits the log entry. A commit counts once per node."""
         if event.kind == "appended":
             return bool(event.fields["first"] <= self._index <= event.fields["last"])
         if event.kind == "cut":
@@ -146,7 +146,7 @@ def _query_violation(run: RunFiles, startup_end_ns: int) -> ChapterQuery | None:
             return False
         if focus_index and entry_filter.matches_event(event):
             return True
-        # A fault that ends at the time of the violation only ends because the run stops there.
+        # A run heals all faults when it stops at a violation. The animation omits these heals.
         is_final_heal = event.kind == "fault" and not event.fields["begins"] and event.at_ns >= violation_ns - 1
         return event.kind not in ROUTINE_EVENT_KINDS and not is_final_heal
 
@@ -164,7 +164,7 @@ def _iter_log_line_events(run: RunFiles) -> Iterator[VisualiserEvent]:
 
 
 def _iter_core_response_events(run: RunFiles) -> Iterator[VisualiserEvent]:
-    """Yields one event for each completed operation of the counterexample, at the time of its response."""
+    """Yields an animation event for each response that a client received in the counterexample."""
     cycle = enumerate(find_dependency_cycle(run), start=1)
     transaction_labels = {transaction.invocation.i: f"T{number}: " for number, (transaction, _) in cycle}
     for operation in list_counterexample_operations(run):
@@ -187,25 +187,28 @@ def _describe_request_and_response(operation: RecordedOperation) -> str:
 
 
 def _iter_impossibility_proof_events(run: RunFiles, violating: RecordedOperation) -> Iterator[VisualiserEvent]:
-    """Yields one event per edge of a dependency cycle, and then the conclusion that the response is impossible."""
+    """Yields animation events that explain why a response is impossible.
+
+    Each dependency in a cycle gets one event, such as "T1 must come before T2". The last event states the conclusion.
+    """
     cycle = find_dependency_cycle(run)
     sentences = [
         f"T{number} must come before T{number % len(cycle) + 1}: {reason}."
         for number, (_, reason) in enumerate(cycle, start=1)
     ]
     sentences.append("This response is impossible: no order of the operations explains it.")
-    # The events are one nanosecond apart, so that sorting by time keeps them in order after the response.
+    # Each sentence gets a timestamp one nanosecond after the previous one, so that sorting keeps their order.
     for offset_ns, sentence in enumerate(sentences, start=1):
         yield make_text_event(violating.last_event_ns + offset_ns, violating.node, "broken", sentence)
 
 
 def _query_election(win: VisualiserEvent, previous_term: int, events: Iterable[VisualiserEvent]) -> ChapterQuery:
-    """Selects the events of the election that ended with `win`, and of the failed elections after `previous_term`."""
+    """Selects the events of the election that `win` ended, and of the failed elections directly before it."""
     term = win.fields["term"]
     first_term = min(max(previous_term + 1, term - MAX_FAILED_ELECTIONS), term)
 
     def is_part_of_election(event: VisualiserEvent) -> bool:
-        # A node that becomes a candidate long before or after the win does so for an unrelated reason.
+        # Role changes more than a second before the win, or after the win, are not part of this election.
         if event.kind == "role" and not win.at_ns - SECOND <= event.at_ns <= win.at_ns:
             return False
         return any(_belongs_to_election_term(event, number) for number in range(first_term, term + 1))
@@ -263,7 +266,10 @@ def _query_entry_replication(
 def _find_write_with_known_index(
     run: RunFiles, elections: Iterable[VisualiserEvent], labels: EntryLabels
 ) -> tuple[RecordedOperation, int] | None:
-    """Returns the first write that was acknowledged after an election had settled, and the log index of its entry."""
+    """Returns the first write that a newly elected leader acknowledged, and the index of its Raft log entry.
+
+    Writes that start within `ELECTION_SETTLE_NS` after the election are skipped.
+    """
     index_by_label = {label: index for index, label_by_term in labels.items() for label in label_by_term.values()}
     for election in elections:
         for operation in run.operations:
@@ -325,7 +331,7 @@ def _query_all_updates(run: RunFiles, labels: EntryLabels) -> ChapterQuery | Non
 
 
 def _query_log_repair(truncation: VisualiserEvent) -> ChapterQuery:
-    """Selects the steps in which a follower drops uncommitted entries and copies the leader's entries instead."""
+    """Selects the events in which a follower drops its uncommitted log entries and copies the leader's entries."""
     first_removed_index = truncation.fields["from"]
     entry_filter = _LogEntryFilter(first_removed_index)
 
@@ -345,7 +351,10 @@ def _query_log_repair(truncation: VisualiserEvent) -> ChapterQuery:
 
 
 def _query_snapshot_install(install: VisualiserEvent) -> ChapterQuery:
-    """Selects the fault and the compaction that made a snapshot necessary, the install, and the next append."""
+    """Selects the events that show a lagging node catching up from a snapshot.
+
+    These are the fault, the log compaction, the installation of the snapshot, and the next appended entry.
+    """
     started_fault_ids: set[str] = set()
     has_appended_again = False
 

@@ -23,7 +23,7 @@ from splitbrain.harness.reports.visualiser_steps import EntryLabels, VisualiserE
 ENTRY_LABELS_FILE = "log.jsonl.gz"
 REPLICATION_EVENT_PATTERN = re.compile(rb'"kind":"(appended|committed|durable)"')
 TIMESTAMP_PATTERN = re.compile(rb'"t":(\d+)')
-# An event that lacks one of these fields cannot be narrated, and is skipped.
+# The fields that the visualiser needs to describe each kind of event. An event that lacks one is skipped.
 REQUIRED_FIELDS_BY_KIND: dict[str, set[str]] = {
     "leader-elected": {"term"},
     "started": {"term"},

@@ -26,7 +26,8 @@ class DisplayedRole(StrEnum):
     CANDIDATE = "candidate"
     PRE_CANDIDATE = "pre-candidate"
     FOLLOWER = "follower"
-    # A node of a black-box store is deposed if it still claims leadership after another node has become leader.
+    # The node still claims to be leader, although another node has become leader.
+    # This role is only used for stores whose nodes write no Raft events.
     DEPOSED = "deposed"
 
 
@@ -132,7 +133,7 @@ class ClusterStateTracker:
     def __init__(self, node_ids: Sequence[str], entry_labels: EntryLabels) -> None:
         self.nodes = {node_id: DisplayedNode(node_id) for node_id in node_ids}
         self._entry_labels = entry_labels
-        # These are the voters of the latest configuration that any node has used.
+        # The voting members of the cluster, according to the latest membership that any node has used.
         self._voters = tuple(node_ids)
         self._votes_by_term_and_candidate: dict[int, dict[str, set[str]]] = {}
         self._blocked_links_by_fault: dict[str, list[tuple[str, str]]] = {}
@@ -231,8 +232,8 @@ class ClusterStateTracker:
 
     def _apply_log_append(self, node: DisplayedNode, fields: EventFields) -> Narration:
         first, last, last_term = fields["first"], fields["last"], fields["term"]
-        # The event has only the term of the last appended entry. The terms of earlier entries come from a table that
-        # describes log entries by index and term.
+        # The event gives only the term of the last appended entry. The terms of the other entries are inferred from
+        # `_entry_labels`, which lists the terms that occurred at each log index.
         for index in range(first, last + 1):
             possible_terms = (term for term in self._entry_labels.get(index, ()) if term <= last_term)
             node.term_by_index[index] = max(possible_terms, default=last_term)

@@ -16,7 +16,7 @@ from scipy import special
 from splitbrain.harness.util.stats import Estimate
 
 ALPHA = 0.05  # A confidence interval may miss the true value with this probability.
-POWER = 0.8  # The statistical power: the probability of detecting a difference of the minimum detectable size.
+POWER = 0.8  # The statistical power: the probability that a comparison detects a real difference.
 MAX_LOG_FACTOR = 100.0  # Logarithms are clamped to this size, so that the resulting factors stay finite and printable.
 
 
@@ -24,7 +24,7 @@ class Ratio(Estimate, frozen=True):
     """The value of build B divided by the value of build A, with a confidence interval."""
 
     pairs: int = 0  # The estimate is based on this many pairs of runs.
-    # The smallest true ratio that this number of runs would detect as significant, with the probability `POWER`.
+    # The smallest ratio between the builds that this many runs can detect, with a probability of `POWER`.
     min_detectable: float | None = msgspec.field(default=None, name="visible")
 
     @property
@@ -57,8 +57,8 @@ def estimate_paired_ratio(
         return Ratio(estimate.value, pairs=count)
     # `stdtrit` is the quantile function of Student's t-distribution.
     standard_errors_needed = special.stdtrit(count - 1, 1 - alpha / 2) + special.stdtrit(count - 1, POWER)
-    # A small sample usually underestimates the standard deviation. The median of the chi-squared distribution gives the
-    # factor that corrects this bias.
+    # A small sample usually underestimates the standard deviation.
+    # This is corrected with the median of the chi-squared distribution.
     spread = max(min_spread, float(np.std(logarithms)) * math.sqrt(count / special.chdtri(count - 1, 0.5)))
     min_detectable = math.exp(min(standard_errors_needed * spread / math.sqrt(count), MAX_LOG_FACTOR))
     return Ratio(estimate.value, estimate.low, estimate.high, count, min_detectable)

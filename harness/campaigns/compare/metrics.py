@@ -94,8 +94,8 @@ def _measure_speed(completed: pd.DataFrame, run_end_ns: float, folder: Path, pla
     ok = measured[(measured["type"] == "ok") & (measured["start"] <= latency_phase_end_ns)]
     latencies_ms = (ok["latency"].astype("float64") / MILLISECOND).groupby(ok["f"].isin(READS))
     for percent in (50, 90, 99):
-        # Reads and updates can have very different latencies, and a quantile of their mixture could fall anywhere
-        # between the two. So the metric is the geometric mean of the two separate quantiles.
+        # The metric is the geometric mean of the reads' quantile and the updates' quantile.
+        # Their latencies can differ a lot, so one quantile over all operations could fall anywhere between the two.
         metrics[f"p{percent}"] = float(np.exp(np.log(latencies_ms.quantile(percent / 100)).mean()))
     median_by_is_read = latencies_ms.median()
     metrics["reads"] = median_by_is_read.get(True, math.nan)

@@ -22,17 +22,18 @@ from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.stats import Estimate, fisher_exact_p_value
 
 METRIC_KEYS = [metric.key for metric in METRICS]
-PRIMARY_METRIC = "p50"  # A comparison can stop once it has enough runs to detect a small change in this metric.
+PRIMARY_METRIC = "p50"  # The median latency decides when a comparison has enough runs to stop.
 MIN_PAIRS = 8  # With fewer pairs of runs than this, the measurements may agree by chance.
-# The lower limit for the standard deviation of log timings on real clusters. Freshly started clusters always vary this
-# much, so a smaller measured value is luck.
+# Timings on real clusters always vary by about 2.5 % between runs.
+# A smaller measured standard deviation (of the timings' logarithms) is luck, and is raised to this value.
 MIN_REAL_CLUSTER_SPREAD = 0.025
-SIGNIFICANCE_LEVEL = 0.01  # Two builds differ in their numbers of bad runs if the p-value is below this level.
-# A run in which a smaller fraction of the operations got a response has no meaningful timings. Such a run counts as
-# unavailable, and its timings are ignored.
+# A difference in the builds' numbers of violating or unavailable runs is significant below this p-value.
+SIGNIFICANCE_LEVEL = 0.01
+# A run counts as unavailable if less than this fraction of its operations got a response.
+# The timings of such a run are meaningless, and are ignored.
 MIN_AVAILABILITY = 0.1
 MAX_BUILD_NAME_LENGTH = 40
-# The axis of the ratio plot runs from 1/f to f. These are the limits for the factor f.
+# The ratio plot has a symmetric axis, such as 1/2 to 2. Its upper end lies between these two values.
 MIN_PLOT_FACTOR = 1.25
 MAX_PLOT_FACTOR = 10.0
 MAX_PRINTED_DETECTABLE_RATIO = 10.0
@@ -91,8 +92,8 @@ class PairedRuns(msgspec.Struct, frozen=True):
     a: str
     b: str
     runs: Sequence[tuple[str, RunMetrics]]  # Each run is tagged with its side, "a" or "b".
-    # A function that finds failures which are not on a campaign's list of known failures. If it is set, any such
-    # failure of build B counts against B, even if build A has it too.
+    # Returns a run's failures that are not on the list of known failures.
+    # If this function is set, build B fails the comparison on any such failure, even if build A has it too.
     find_new_signatures: NewSignatureFinder | None = None
 
     def select_runs_of_side(self, side: str) -> list[RunMetrics]:
@@ -155,8 +156,8 @@ def estimate_ratios(pairs: PairedRuns) -> dict[str, Ratio]:
 def is_comparison_decided(pairs: PairedRuns, limits: Mapping[str, float], target_difference: float) -> bool:
     """Returns whether a comparison of two builds has enough runs to stop.
 
-    That requires enough runs to detect a difference of `target_difference`, and a clear result for each of the user's
-    limits. Whether the builds actually differ has no influence on this decision.
+    The runs must be able to detect a latency difference of `target_difference`. Each of the user's limits must also be
+    clearly kept or clearly exceeded. Whether the builds actually differ does not matter.
     """
     if len(pairs.complete_pairs) < MIN_PAIRS:
         return False
@@ -169,9 +170,10 @@ def is_comparison_decided(pairs: PairedRuns, limits: Mapping[str, float], target
 def check_limits(
     a: BuildRuns, b: BuildRuns, ratios: Mapping[str, Ratio], limits: Mapping[str, float]
 ) -> dict[str, LimitStatus]:
-    """Returns, by metric name, whether build B stays within the user's limit on how much worse than A it may be.
+    """Checks each metric against the user's limit, such as "B's p99 may be 20 % worse than A's".
 
-    A metric that no run has is left out. For example, there is no failover time if no leader was killed.
+    Returns the status by metric name. Metrics that no run measured are left out, such as the failover time if no leader
+    was killed.
     """
     statuses: dict[str, LimitStatus] = {}
     for metric in METRICS:
@@ -182,7 +184,7 @@ def check_limits(
         if not any(value > 0 for value in values_a | values_b):
             continue
         if {0} in (values_a, values_b):
-            # There is no ratio if one build always measures zero, so only the direction of the difference counts.
+            # One build always measured zero, so no ratio exists. The limit is kept only if B is the better build.
             is_b_better = (values_a == {0}) == metric.more_is_better
             statuses[metric.name] = LimitStatus.KEPT if is_b_better else LimitStatus.EXCEEDED
         else:
@@ -196,7 +198,7 @@ def check_limits(
 def _check_ratio_against_limit(metric: ComparisonMetric, ratio: Ratio, limit: float) -> LimitStatus:
     if ratio.low is None or ratio.high is None:
         return LimitStatus.UNDECIDED
-    # Both bounds are the factor by which B is worse than A.
+    # Converts the confidence interval so that a value above 1 always means that build B is worse than build A.
     best_case, worst_case = (1 / ratio.high, 1 / ratio.low) if metric.more_is_better else (ratio.low, ratio.high)
     if best_case > 1 + limit:
         return LimitStatus.EXCEEDED
@@ -219,7 +221,7 @@ def format_comparison_table(comparison: Comparison, *, brief: bool = False) -> l
 def format_min_detectable_difference(ratio: Ratio | None) -> str:
     if ratio is None or ratio.min_detectable is None:
         return ""
-    # With only two or three pairs of runs, the ratio can be arbitrarily large.
+    # After only two or three pairs of runs, the smallest detectable ratio can be too large to be worth printing.
     if ratio.min_detectable >= MAX_PRINTED_DETECTABLE_RATIO:
         return "over tenfold"
     return format_fraction_as_percent(ratio.min_detectable - 1)

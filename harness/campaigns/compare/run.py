@@ -62,8 +62,8 @@ MIN_OPERATIONS_PER_TURN = 4
 class ComparisonSpec(msgspec.Struct, frozen=True):
     """The settings of a comparison of build B with build A."""
 
-    # The settings of each run. `plan.rate` = 0 means a quarter of each build's throughput. `plan.seconds` = 0 means
-    # that the duration is chosen to suit the store.
+    # The settings of each run. If `plan.rate` is 0, each build is loaded with a quarter of its measured throughput.
+    # If `plan.seconds` is 0, a duration that suits the store is chosen.
     plan: Plan
     a: str
     b: str
@@ -171,9 +171,9 @@ def should_alternate_load_between_builds(plan: Plan) -> bool:
 
 
 def choose_load_time_slice_ms(pairs: PairedRuns) -> int:
-    """Chooses the length of the time slots in which the two builds alternately receive load.
+    """Chooses how many milliseconds each build receives load before it is the other build's turn.
 
-    This is the shortest length that fits several operations, so that few operations overrun their build's slot.
+    The result is the shortest turn that fits several operations, so that few operations extend into the next turn.
     """
     latency_ms = pd.Series([run.metrics["p50"] for _, run in pairs.runs], dtype=float).median()
     for turn_ms in COMPARISON_TURNS_MS:
@@ -191,8 +191,8 @@ def _run_both_builds(plan: Plan, spec: ComparisonSpec, runner: PlanRunner) -> li
     pool = LocalProcessPool(job_runner=partial(run_job, runner=runner))
     for index, (side, build) in enumerate(zip(COMPARISON_SIDES, (spec.a, spec.b), strict=True)):
         side_plan = _make_plan_for_side(replace(plan, build=build), side)
-        # `is_rerun` skips the extra simulations with which a campaign groups its failures. A comparison does not need
-        # them.
+        # A campaign simulates each failure several more times in order to group similar failures.
+        # `is_rerun=True` turns that off, because a comparison does not group failures.
         pool.submit_job(Job(index, 0, side_plan, (plan.seed,), is_rerun=True))
     records: dict[int, RunResult] = {}
     while pool.count_active_jobs():

@@ -105,7 +105,7 @@ def _decide_outcome_and_message(
 def _explain_too_few_conclusive_pairs(pairs: PairedRuns) -> tuple[Outcome, str] | None:
     """Returns an outcome and a message if too many runs were inconclusive to compare the builds.
 
-    A comparison requires that both runs are conclusive in more than half of the pairs.
+    Each seed gives a pair of runs, one per build. More than half of the pairs must have two conclusive runs.
     """
     a, b = pairs.split_by_build()
     for build in (a, b):
@@ -153,7 +153,7 @@ def _describe_which_build_is_better(
 
 
 def _has_significantly_more_bad_runs(build: BuildRuns, other: BuildRuns) -> bool:
-    """Returns whether `build` has significantly more runs with a violation, or more unavailable runs, than `other`."""
+    """Returns whether `build` has significantly more violations, or more unavailable runs, than the `other` build."""
     run_counts = other.run_count, build.run_count
     p_violations = fisher_exact_p_value((other.violation_count, build.violation_count), run_counts)
     p_unavailable = fisher_exact_p_value((other.unavailable_count, build.unavailable_count), run_counts)
@@ -205,7 +205,8 @@ def _describe_limit_statuses(statuses: Mapping[str, LimitStatus], limits: Mappin
     if undecided := [name for name, status in statuses.items() if status == LimitStatus.UNDECIDED]:
         yield f"more seeds are needed to decide the limit of {join_with_and(undecided)}"
     unmeasured = [metric.key for metric in METRICS if metric.key in limits and metric.name not in statuses]
-    # If one limit applies to all metrics, the user does not expect every single metric to be measured.
+    # A limit on a metric that no run measured is reported.
+    # The exception is a blanket limit on all metrics, as long as some of them were measured.
     if unmeasured and (not statuses or len(limits) < len(METRICS)):
         yield f"no run has a figure for the limit of {join_with_and(unmeasured)}"
 
@@ -220,9 +221,9 @@ def _describe_detectable_difference(pairs: PairedRuns, ratio: Ratio, target_diff
         return
     yield f"a difference of less than {format_min_detectable_difference(ratio)} in the median latency would not show"
     is_in_campaign = pairs.find_new_signatures is not None
-    # The advice names the option --seeds, which a campaign does not have.
+    # The advice to run more seeds is omitted in a campaign, which has no --seeds option.
     if ratio.min_detectable > 1 + target_difference and not is_in_campaign:
-        # Detecting half the difference takes four times as many pairs.
+        # Estimates how many pairs of runs are needed. Detecting a difference half as large takes four times as many.
         needed_pairs = math.ceil(ratio.pairs * (math.log(ratio.min_detectable) / math.log1p(target_difference)) ** 2)
         seconds_per_pair = fmean(max(a.record.wall_seconds, b.record.wall_seconds) for a, b in pairs.complete_pairs)
         minutes = format_count(math.ceil(needed_pairs * seconds_per_pair / 60), "minute")

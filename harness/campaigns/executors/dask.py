@@ -103,7 +103,7 @@ class DaskPool(WorkerPool):
             self._source_digest,
             msgspec.json.encode(replace(job, memory=memory)),
             compute_job_timeout_seconds(job, self._timeout_seconds),
-            # Each task needs a unique key, because other campaigns may submit equal jobs to the same scheduler.
+            # Without pure=False, Dask would merge this job with an identical job from another campaign.
             pure=False,
             resources={job.plan.cluster: 1},
         )
@@ -172,7 +172,7 @@ class DaskPool(WorkerPool):
 
 
 def _unpack_run_folder(folder_zip: bytes, campaign_folder: Path) -> Path:
-    """Unpacks a run into the campaign's folder, and returns its path, which differs if the run's name is taken."""
+    """Unzips a run's folder into the campaign's folder, and returns its path. It is renamed if its name is taken."""
     run_folder = campaign_folder
     with tempfile.TemporaryDirectory(prefix=".new-", dir=campaign_folder.parent) as temporary_folder:
         zipfile.ZipFile(io.BytesIO(folder_zip)).extractall(temporary_folder)

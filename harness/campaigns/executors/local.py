@@ -35,7 +35,7 @@ from splitbrain.harness.util.signals import reset_interrupts_after_fork
 from splitbrain.harness.util.text import escape_for_terminal
 
 MIN_CORES_PER_JOB = 0.5
-OVERCOMMIT_CORES = 0.25  # The running jobs may together need this many more cores than the machine has.
+OVERCOMMIT_CORES = 0.25  # Parallel jobs may exceed the machine's CPU capacity by this many cores.
 POLL_TIMEOUT_SECONDS = 0.5
 JOB_TIMEOUT_MARGIN_SECONDS = 600.0
 PROC_STAT = Path("/proc/stat")
@@ -139,12 +139,16 @@ class LocalProcessPool(WorkerPool):
             try:
                 results.append(self._reap_worker(worker, timed_out=timed_out))
             except ResultsWriteError as error:
-                # The next call raises the error, so that the results of the other workers are not lost.
+                # The error is saved and raised by the next poll, so that this poll can still return the other workers'
+                # results.
                 self._pending_error = error
         return [result for result in results if result is not None]
 
     def _reap_worker(self, worker: _JobProcess, *, timed_out: bool) -> JobResult | None:
-        """Waits for a worker's process and returns its result. Returns None if it was interrupted without a verdict."""
+        """Waits for a worker process to exit, and returns its job's result.
+
+        Returns None if the job was interrupted before it had a verdict.
+        """
         self._workers.remove(worker)
         result: JobResult | Exception | None = None
         if not timed_out:

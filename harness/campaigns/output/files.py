@@ -86,7 +86,7 @@ def _generate_parquet_rows(report: CampaignReport) -> Iterator[dict[str, object]
 
 
 def _make_run_index_row(report: CampaignReport, result: JobResult, row: SeedResult, folder_name: str) -> RunIndexRow:
-    """Describes one seed in the format of the index of all runs. `folder_name` is "" for a seed without a folder."""
+    """Returns the row of runs.parquet for one seed. `folder_name` is "" if the seed wrote no results folder."""
     record = result.record
     command = run = link = ""
     reasons: Sequence[str] = row.reasons

@@ -79,7 +79,7 @@ def _describe_group_counts(groups: Sequence[GroupSummary]) -> str:
 
 
 def describe_how_much_was_tested(report: CampaignReport) -> list[str]:
-    """Describes how much the campaign has tested and what it has missed, which shows how much a pass is worth."""
+    """Returns lines that say what the campaign tested and what it missed, so that users can judge a pass."""
     results = report.results
     lines = []
     if not report.ended:
