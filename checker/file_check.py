@@ -66,7 +66,7 @@ def check_file(
     - `model` is the name of a built-in model, or FILE.py:Name. None chooses the model that has all functions of the
       history, provided that there is only one.
     - `init` is the initial value. None means the model's default, which is nil or empty.
-    - `format` is one of `formats.files.FORMATS`. None detects the format from the content.
+    - `format` is one of `formats.history_loader.FORMATS`. None detects the format from the content.
     - `budget` limits the seconds of reading and searching together, and the bytes of each of the two.
     - `workload` selects the operations of one workload. It is required if the history has several.
     - `options` are passed to the model, for example the `consistency` that transactions must have.
@@ -142,7 +142,7 @@ def _remaining_budget(read_meter: BudgetMeter) -> Budget:
 def read_history(
     path: str | Path, format_name: str | None, budget: Budget, *, allow_torn_tail: bool
 ) -> History | Verdict:
-    """Reads a history as `files.load` does, or returns an unknown verdict if reading exceeds the budget."""
+    """Reads a history as `history_loader.load` does, or returns an unknown verdict if reading exceeds the budget."""
     try:
         return history_loader.load(path, format_name, allow_torn_tail=allow_torn_tail, meter=BudgetMeter(budget))
     except OutOfBudgetError as error:

@@ -410,21 +410,21 @@ class History:
     def open(path: str | Path, format_name: str | None = None) -> History:
         """Reads a history from a file or a folder. The format is detected from the content unless it is given.
 
-        Raises `HistoryError` if the history is malformed, and `OSError` if it cannot be read. See `formats.files.load`.
+        Raises `HistoryError` if the history is malformed, and `OSError` if it cannot be read. See `formats.history_loader.load`.
         """
         from .formats import history_loader  # Imported late because the readers import this module.
 
         return history_loader.load(path, format_name)
 
     def to_frame(self) -> Any:
-        """Returns a pandas `DataFrame` with one row per operation. See `formats.tables.to_frame`."""
+        """Returns a pandas `DataFrame` with one row per operation. See `formats.pandas_frames.to_frame`."""
         from .formats import pandas_frames  # Imported late because the readers import this module.
 
         return pandas_frames.to_frame(self)
 
     @staticmethod
     def from_frame(frame: Any) -> History:
-        """Creates a history from a pandas `DataFrame`. Raises `HistoryError`. See `formats.tables.from_frame`."""
+        """Creates a history from a pandas `DataFrame`. Raises `HistoryError`. See `formats.pandas_frames.from_frame`."""
         from .formats import pandas_frames  # Imported late because the readers import this module.
 
         return pandas_frames.from_frame(frame)

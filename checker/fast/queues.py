@@ -10,7 +10,7 @@ interval is covered by spans. See Henzinger, Sezgin & Vafeiadis 2013 ("Aspect-or
 also constructs a linearization if none of these violations occurs.
 
 *Ordering the elements.* Element a must precede element b if a's enqueue ends before b's enqueue starts, or if a's
-dequeue ends before b's dequeue starts. The intervals are narrowed as in `put_take_matching.Element`, and an element
+dequeue ends before b's dequeue starts. The intervals are narrowed as in `insert_remove_matching.Element`, and an element
 that is never dequeued counts as dequeued after the end of the history. If these two relations contradict each other for
 no pair, then some remaining element can always be next. Let a be the remaining element whose enqueue ends first, and b
 the one whose dequeue ends first. If neither can be next, then b's dequeue ends before a's starts, and a's enqueue ends

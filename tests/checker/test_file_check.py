@@ -571,7 +571,7 @@ def test_ctrl_c_prints_the_partial_verdict(
 
 @pytest.mark.parametrize(
     "patch_target",
-    ["splitbrain.checker.file_check.files.load", "splitbrain.checker.models.transactions.DependencyGraphModel.judge"],
+    ["splitbrain.checker.file_check.history_loader.load", "splitbrain.checker.models.transactions.DependencyGraphModel.judge"],
 )
 def test_ctrl_c_before_any_result_prints_unknown(
     patch_target: str,
@@ -622,7 +622,7 @@ def test_ctrl_c_reports_the_files_that_were_already_checked(
             raise KeyboardInterrupt
         return load(path, *args, **kwargs)
 
-    monkeypatch.setattr("splitbrain.checker.file_check.files.load", load_or_interrupt)
+    monkeypatch.setattr("splitbrain.checker.file_check.history_loader.load", load_or_interrupt)
     for name, text in (("stale", STALE), ("good", GOOD), ("cut", GOOD)):
         (tmp_path / name).write_text(text)
     for first, first_verdict, status, verdict in (("stale", "invalid", 1, "invalid"), ("good", "valid", 3, "unknown")):

@@ -68,7 +68,7 @@ def test_both_commands_print_the_list_and_include_it_in_json(
     assert main([str(tmp_path), "--json"]) == 0
     assert {"kind": "field", "name": "ttl", "count": 2, "line": 1} in json.loads(capsys.readouterr().out)["ignored"]
     with pytest.raises(typer.Exit):
-        check_command.command([tmp_path])
+        check_command.run_cli_command([tmp_path])
     assert {f"ignored  {line}" for line in [*EXPECTED_IGNORED, "file watch.json"]} < set(
         capsys.readouterr().out.splitlines()
     )

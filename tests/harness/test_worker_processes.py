@@ -36,7 +36,7 @@ _SimulationPool(0.0, SilentProgress(), 1).submit(print_pid_and_sleep).result()
 from splitbrain.harness.campaigns import seed_search
 assert seed_search.simulate_seeds
 seed_search.simulate_seeds = print_pid_and_sleep
-seed_search.search_seeds(Plan(cluster="sim"), [1], None, SilentProgress(), 1)
+seed_search.search_for_failing_seed(Plan(cluster="sim"), [1], None, SilentProgress(), 1)
 """,
     "campaign and compare": """
 from splitbrain.harness.campaigns.jobs import Job
@@ -47,9 +47,9 @@ time.sleep(600)
     "simulator of another revision": """
 import subprocess, types
 from pathlib import Path
-from splitbrain.harness.runner import other_revision
-other_revision.resolve_build = lambda *_: types.SimpleNamespace(source=Path(sys.argv[1]))
-with other_revision._python_with_revision("git:HEAD") as (python, environment):
+from splitbrain.harness.runner import git_revision_subprocess
+git_revision_subprocess.resolve_build = lambda *_: types.SimpleNamespace(source=Path(sys.argv[1]))
+with git_revision_subprocess._python_with_revision("git:HEAD") as (python, environment):
     child = "import os, time; print(os.getpid(), flush=True); time.sleep(600)"
     subprocess.run([*python, "-c", child], env=environment)
 """,

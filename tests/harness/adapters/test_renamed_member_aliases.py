@@ -72,7 +72,7 @@ def test_the_capabilities_of_an_old_adapter_use_the_current_names():
     assert (capabilities.time_scale, capabilities.client_timeout_seconds) == (3, 2)
     assert capabilities.has_leader
     assert capabilities.methods == ("is_leader", "transfer_leadership")
-    assert capabilities.method_locations["is_leader"] == f"test_aliases.py:{Old.leads.__code__.co_firstlineno}"
+    assert capabilities.method_locations["is_leader"] == f"test_renamed_member_aliases.py:{Old.leads.__code__.co_firstlineno}"
 
 
 def test_old_and_new_subclasses_of_a_shipped_adapter_can_alternate_and_call_super():

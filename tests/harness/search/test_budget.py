@@ -11,7 +11,7 @@ from typer.testing import CliRunner
 
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.commands import run as run_command
-from splitbrain.harness.commands import run_seeds_sequentially
+from splitbrain.harness.commands import run_multiple_seeds
 from splitbrain.harness.commands.budget_option import parse_budget_seconds
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Outcome
@@ -43,9 +43,9 @@ def spend_budget(monkeypatch, outcome, operations):
         report_modes.append(report)
         return msgspec.structs.replace(make_run_result(plan, outcome, []), operations={"ok": operations})
 
-    monkeypatch.setattr(run_seeds_sequentially, "run_plan", fake_run)
-    monkeypatch.setattr(run_seeds_sequentially.time, "monotonic", lambda: 30.0 * len(report_modes))
-    run_seeds_sequentially.run_series(Plan(), range(1000), 100)
+    monkeypatch.setattr(run_multiple_seeds, "run_plan", fake_run)
+    monkeypatch.setattr(run_multiple_seeds.time, "monotonic", lambda: 30.0 * len(report_modes))
+    run_multiple_seeds.run_series(Plan(), range(1000), 100)
     return report_modes
 
 
@@ -78,7 +78,7 @@ def store_with_two_bugs(monkeypatch):
         result = make_run_result(plan, findings[0].outcome, [finding.evidence for finding in findings])
         return msgspec.structs.replace(result, findings=findings, run=f"folder-{plan.seed}", coverage=coverage)
 
-    monkeypatch.setattr(run_seeds_sequentially, "run_plan", fake_run)
+    monkeypatch.setattr(run_multiple_seeds, "run_plan", fake_run)
 
 
 @pytest.mark.parametrize("options, seeds", [([], [1, 2]), (["--keep-going"], [1, 2, 3, 4, 5])])
