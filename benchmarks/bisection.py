@@ -16,11 +16,11 @@ from pathlib import Path
 from random import Random
 
 from benchmarks.figures import ROOT, Figure, format_heading, format_table, scratch_folder
-from splitbrain.harness.adapters.builtin.builds import list_commits_changing_raftnode
+from splitbrain.harness.adapters.builtin.resolve_node_builds import list_commits_changing_raftnode
 from splitbrain.harness.campaigns.bisect import BisectResult, bisect_commits, make_commit_replayer
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario, encode_scenario, generate_scenario
-from splitbrain.harness.failures.replay_source import ReplaySource, load_replay_source
+from splitbrain.harness.failures.replay_scenario_loader import ReplaySource, load_replay_source
 from splitbrain.harness.failures.shrink_sim import check_reproduction_per_timing_seed
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.progress import SilentProgress

@@ -23,15 +23,15 @@ from statistics import median
 import msgspec
 
 from benchmarks.figures import ROOT, Figure, format_heading, format_table, scratch_folder
-from splitbrain.harness.campaigns.compare.intervals import ALPHA, POWER, Ratio, estimate_paired_ratio
-from splitbrain.harness.campaigns.compare.metrics import RunMetrics, measure_run
-from splitbrain.harness.campaigns.compare.result import (
+from splitbrain.harness.campaigns.compare.comparison_result import (
     PRIMARY_METRIC,
     PairedRuns,
-    estimate_ratios,
+    estimate_metric_ratios_between_builds,
     is_comparison_decided,
 )
-from splitbrain.harness.campaigns.compare.run import (
+from splitbrain.harness.campaigns.compare.confidence_intervals import ALPHA, POWER, Ratio, estimate_paired_ratio
+from splitbrain.harness.campaigns.compare.metrics import RunMetrics, compute_run_performance_metrics
+from splitbrain.harness.campaigns.compare.run_both_builds import (
     DEFAULT_SEEDS,
     DEFAULT_TARGET_DIFFERENCE,
     ComparisonSpec,
@@ -158,11 +158,14 @@ def count_reported_differences(comparisons: list[RecordedComparison]) -> int:
     for _ in range(DRAWS):
         sample = rng.sample(pool, max_pairs)
         if comparisons[0].slower:
-            ratio = estimate_ratios(_take_pairs_until_decided(sample))[PRIMARY_METRIC]
+            ratio = estimate_metric_ratios_between_builds(_take_pairs_until_decided(sample))[PRIMARY_METRIC]
             count += ratio.low is not None and ratio.low > 1
         else:  # Equal builds are interchangeable, so each pair may be swapped.
             shuffled = [(b, a) if rng.random() < 0.5 else (a, b) for a, b in sample]
-            count += any(item.differs for item in estimate_ratios(_take_pairs_until_decided(shuffled)).values())
+            count += any(
+                item.differs
+                for item in estimate_metric_ratios_between_builds(_take_pairs_until_decided(shuffled)).values()
+            )
     return count
 
 
@@ -206,7 +209,7 @@ def _run_comparison(spec: ComparisonSpec, machine: str, *, slower: bool) -> Reco
     plan = msgspec.structs.replace(prepare_comparison_plan(spec, SilentProgress()), side=COMPARISON_SIDES[0])
     metrics: list[Metrics] = [
         {name: float(f"{value:.5g}") if math.isfinite(value) else None for name, value in measured.metrics.items()}
-        for measured in (measure_run(run, plan) for run in comparison.runs)
+        for measured in (compute_run_performance_metrics(run, plan) for run in comparison.runs)
     ]
     return RecordedComparison(
         machine, slower, comparison.message, round(seconds), list(zip(metrics[::2], metrics[1::2], strict=True))

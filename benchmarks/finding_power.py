@@ -28,7 +28,7 @@ from benchmarks.figures import ROOT, describe_revision, format_heading
 from benchmarks.finding_cases import CASES, Case, Group, select_cases
 from benchmarks.finding_search import Launcher, Search, SearchError, run_search, warm_up
 from benchmarks.releases import DEBIAN_MIRROR, InstallError, install
-from splitbrain.harness.cache import cache_folder
+from splitbrain.harness.cache_directory import cache_folder
 
 DEFAULT_BUDGET_SECONDS = {Group.PLANTED: 120.0, Group.KNOWN: 600.0}
 CONTROL_FAILED, INCOMPLETE = 1, 3

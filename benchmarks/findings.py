@@ -9,7 +9,7 @@ from statistics import median
 from splitbrain.harness.campaigns.journal import read_campaign_metadata, read_journal
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.counterexample import violating_operation
+from splitbrain.harness.reports.counterexample import find_violating_operation
 from splitbrain.harness.reports.run_loader import read_run
 
 
@@ -35,7 +35,7 @@ def main() -> None:
 def seconds_until_violation(folder: Path) -> float:
     """Returns the time from a run's first operation to its first impossible one."""
     run = read_run(folder)
-    impossible = violating_operation(run)
+    impossible = find_violating_operation(run)
     return ((impossible.start_ns if impossible else run.end_ns) - run.operations[0].start_ns) / 1e9
 
 

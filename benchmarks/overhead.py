@@ -43,11 +43,11 @@ class Kind(StrEnum):
 
 # The first of these that appears in a command line decides.
 KIND_BY_COMMAND = {
-    b"process/init.py": Kind.LAUNCHERS,
-    b"adapters.client_daemon": Kind.CLIENTS,
-    b"disk.daemon": Kind.DISK_KEEPERS,
-    b"netns.daemon": Kind.NETWORK,
-    b"proxy.daemon": Kind.NETWORK,
+    b"process/node_init_process.py": Kind.LAUNCHERS,
+    b"adapters.client_process_main": Kind.CLIENTS,
+    b"disk.syscall_interceptor_daemon": Kind.DISK_KEEPERS,
+    b"netns.network_namespace_daemon": Kind.NETWORK,
+    b"proxy.tcp_proxy_daemon": Kind.NETWORK,
     b"splitbrain.checker": Kind.CHECKERS,
     b"streaming_check": Kind.CHECKERS,
     # The same programs in release 0.2.0.

@@ -31,9 +31,13 @@ from splitbrain.harness.driver.scenario import (
     encode_scenario,
     generate_scenario,
 )
-from splitbrain.harness.failures.export_scenario import ExportResult, export_scenario, with_realistic_environment
+from splitbrain.harness.failures.export_scenario import (
+    ExportResult,
+    export_scenario,
+    make_simulation_resemble_real_cluster,
+)
 from splitbrain.harness.failures.replay import replay_on_real_cluster
-from splitbrain.harness.failures.replay_source import load_replay_source
+from splitbrain.harness.failures.replay_scenario_loader import load_replay_source
 from splitbrain.harness.failures.shrink_sim import ShrinkResult, shrink_simulated_run
 from splitbrain.harness.failures.sim_to_real import translate_faults
 from splitbrain.harness.outcome import Check, Outcome
@@ -137,7 +141,7 @@ def export_reproducible_scenario(bug: str, cluster: str, keep: Path) -> ExportRe
         return exported
     for seed in range(1, FALLBACK_SEEDS):
         generated = generate_scenario(chaos_plan_for_bug(bug, seed, "storm"))
-        scenario = with_realistic_environment(
+        scenario = make_simulation_resemble_real_cluster(
             generated, cluster, translate_faults(generated.faults, generated.plan.nodes).faults
         )
         run = simulate(scenario)

@@ -19,7 +19,7 @@ from random import Random
 
 from benchmarks.figures import ROOT, Figure, format_heading, format_table
 from splitbrain.harness.analysis.failure_signature import violation_signatures
-from splitbrain.harness.campaigns.aggregate import cluster_failures_by_cause
+from splitbrain.harness.campaigns.aggregate_results import cluster_failures_by_cause
 from splitbrain.harness.campaigns.config import read_campaign
 from splitbrain.harness.campaigns.jobs import count_failure_signatures_under_other_timings
 from splitbrain.harness.config.plan import Plan

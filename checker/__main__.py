@@ -12,7 +12,14 @@ import msgspec
 
 from .budget import Budget
 from .check import Interrupted
-from .file_check import ORDERS, check_file, parse_initial_value, parse_memory_size, recheck_whole_file, resolve_model
+from .check_history_file import (
+    ORDERS,
+    check_file,
+    parse_initial_value,
+    parse_memory_size,
+    recheck_whole_file,
+    resolve_model,
+)
 from .follow_growing_file import FollowOptions, follow_file
 from .formats.history_loader import FORMATS
 from .history import HistoryError

@@ -1,8 +1,8 @@
 """Implements `check`, which splits a history by object, divides the budget among the objects and merges the verdicts.
 
 The fast algorithms run on all objects first, and the undecided objects then share the remaining budget. This way a hard
-object never hides a violation on another one. `algorithms.py` decides a single object, and `explain/explanation.py`
-explains a violation.
+object never hides a violation on another one. `choose_linearizability_algorithm.py` decides a single object, and
+`explain/explanation.py` explains a violation.
 """
 
 from __future__ import annotations
@@ -13,24 +13,28 @@ from typing import Any
 
 import msgspec
 
-from . import algorithms
+from . import choose_linearizability_algorithm
 from .budget import Budget, BudgetMeter, OutOfBudgetError, validate_budget_type
+from .detect_unused_history_fields import find_unused_fields
 from .explain import explanation
 from .history import History, Op, validate_history_type
 from .models import update_result_inference
+from .models.ambiguous_history_interpretation import Interpretation, MeaningChoice
 from .models.base import Model, ModelError, format_frozen_value, validate_operations
+from .models.detect_unchecked_results import find_unused_results
+from .models.extract_embedded_keys import (
+    reject_keys_passed_as_read_arguments,
+    require_keys_on_reads,
+    split_keys_from_values,
+)
 from .models.function_aliases import normalize_history_functions
-from .models.history_interpretation import Interpretation, MeaningChoice
 from .models.history_warnings import collect_history_warnings, collect_type_mismatch_warnings
-from .models.keys_in_values import reject_reads_with_key_like_arguments, require_keys_on_reads, split_keys_from_values
-from .models.result_checking_model import ResultCheckingModel
-from .models.unused_results import find_unused_results
-from .models.user_model_guard import is_builtin_model, validate_model_instance
+from .models.update_result_checker import ResultCheckingModel
+from .models.user_model_validation import is_builtin_model, validate_model_instance
 from .models.versioned_key_value import Versioned
-from .scheduling.key_check import KeyCheck, KeyResult
+from .scheduling.check_single_key import KeyCheck, KeyResult
 from .scheduling.scheduler import KeyScheduler, Progress
-from .split_history import find_keyless_function, split_by_object
-from .unused_fields import find_unused_fields
+from .split_history import find_keyless_operation_name, split_by_object
 from .verdict import INVALID, UNKNOWN, VALID, GaveUp, Invalid, Valid, Verdict, worst_verdict
 from .verify_witness import find_linearization_error
 
@@ -97,7 +101,7 @@ def check(
     attempt = _InterpretationSearch(meter, workers, progress).find_best_attempt(interpretations)
     verdict = attempt.verdict
     if verdict.verdict == INVALID and attempt.key_checks is not None:
-        reject_reads_with_key_like_arguments(normalized, model)
+        reject_keys_passed_as_read_arguments(normalized, model)
 
     verdict.warnings = [*verdict.warnings, *_collect_warnings(keyed, normalized, attempt)]
     verdict.ignored = [*find_unused_fields(history, model), *verdict.ignored, *attempt.interpretation.ignored]
@@ -349,7 +353,7 @@ def _report_merged_keys(history: History, model: Model, meter: BudgetMeter, verd
 
     Raises `ModelError` if the history is invalid only because its keys were checked together.
     """
-    keyless_function = find_keyless_function(history, model)
+    keyless_function = find_keyless_operation_name(history, model)
     if not keyless_function:
         return
     warning = f"{keyless_function} has no key, so the operations of all keys were checked together, as one object"
@@ -412,11 +416,13 @@ def _find_linearizations(
     """
     orders: dict[Hashable, tuple[Op, ...]] = {}
     for key, operations in objects.items():
-        outcome = algorithms.check_object_linearizability(model, operations, meter)
+        outcome = choose_linearizability_algorithm.check_object_linearizability(model, operations, meter)
         if not isinstance(outcome, Valid):
             return None
         try:
-            error = find_linearization_error(model, operations, algorithms.MeteredOperations(outcome.witness, meter))
+            error = find_linearization_error(
+                model, operations, choose_linearizability_algorithm.MeteredOperations(outcome.witness, meter)
+            )
         except OutOfBudgetError:
             return None
         if error:

@@ -17,18 +17,18 @@ from typing import Any, BinaryIO, NamedTuple
 
 from .budget import Budget
 from .check import Interrupted, check
-from .file_check import INTERRUPTED_REASON
+from .check_history_file import INTERRUPTED_REASON
 from .formats import input_limits
 from .formats.fast_reader import has_key_value_pairs
 from .formats.history_loader import split_key_from_value
-from .formats.jsonl import keep_json_constant_as_string
+from .formats.jsonl import convert_nan_or_infinity_to_string
 from .formats.tabular.rows_to_history import ResultFields, rename_aliased_fields
 from .history import INVOKE, NEMESIS, OK, History, HistoryError, get_event_process
-from .ignored_input import NEMESIS_EVENTS, Ignored, IgnoredKind
 from .models.base import Model, ModelError
 from .models.catalog import find_models_supporting_functions, infer_model_name, make_model
 from .models.function_aliases import normalize_function_name
 from .models.versioned_key_value import Versioned
+from .report_ignored_input import NEMESIS_EVENTS, Ignored, IgnoredKind
 from .streaming import Checker
 from .value_interning import TOO_DEEP, enforce_nesting_limit
 from .verdict import INVALID, UNKNOWN, Verdict
@@ -239,7 +239,7 @@ class _LineFeeder:
             return
         line = growing_file.line_count + 1
         try:
-            json.loads(text, parse_constant=keep_json_constant_as_string)
+            json.loads(text, parse_constant=convert_nan_or_infinity_to_string)
         except (ValueError, RecursionError) as error:
             problem = f"expected one JSON object per line, this is {text[:40]!r} ({error})"
             if is_writer_done and not self._options.allow_torn_tail:
@@ -275,7 +275,7 @@ class _LineFeeder:
 
 def _parse_event(line: int, text: bytes, model: Model | None) -> dict[str, Any]:
     try:
-        event = json.loads(text, parse_constant=keep_json_constant_as_string)
+        event = json.loads(text, parse_constant=convert_nan_or_infinity_to_string)
         enforce_nesting_limit(event, depth=0)
     except RecursionError:
         raise HistoryError(TOO_DEEP, line) from None

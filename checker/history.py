@@ -29,9 +29,9 @@ from .history_columns import (
     UNKNOWN,
     Columns,
     ColumnsBuilder,
-    none_if_unknown,
+    convert_unknown_sentinel_to_none,
 )
-from .ignored_input import Ignored
+from .report_ignored_input import Ignored
 from .value_interning import NONE_CODE, TOO_DEEP, Integers, short_repr, thaw
 from .value_interning import freeze as freeze  # noqa: PLC0414 - most modules import it from here
 
@@ -330,11 +330,11 @@ class HistoryBuilder:
         columns, order = self.columns.finish()
         inexact_ops = self._inexact_ops
         if order is not None and inexact_ops:
-            inexact_ops = renumber_ops_stored_outside_columns(inexact_ops, order)
+            inexact_ops = remap_operation_row_numbers(inexact_ops, order)
         return History.of_columns(columns, inexact_ops)
 
 
-def renumber_ops_stored_outside_columns(inexact_ops: Mapping[int, Op], rows: Integers) -> dict[int, Op]:
+def remap_operation_row_numbers(inexact_ops: Mapping[int, Op], rows: Integers) -> dict[int, Op]:
     """Updates the row numbers in `inexact_ops` to match `columns.take(rows)`, which filters or reorders a history.
 
     `inexact_ops` maps a row number to an operation that does not fit into integer columns.
@@ -410,7 +410,8 @@ class History:
     def open(path: str | Path, format_name: str | None = None) -> History:
         """Reads a history from a file or a folder. The format is detected from the content unless it is given.
 
-        Raises `HistoryError` if the history is malformed, and `OSError` if it cannot be read. See `formats.history_loader.load`.
+        Raises `HistoryError` if the history is malformed, and `OSError` if it cannot be read. See
+        `formats.history_loader.load`.
         """
         from .formats import history_loader  # Imported late because the readers import this module.
 
@@ -463,7 +464,7 @@ class History:
             workload_codes = np.zeros(len(columns), dtype=np.int64)
         rows: Integers = np.flatnonzero(workload_codes == code)
         return History.of_columns(
-            columns.take(rows), renumber_ops_stored_outside_columns(self._inexact_ops, rows)
+            columns.take(rows), remap_operation_row_numbers(self._inexact_ops, rows)
         ).with_notes_of(self)
 
     def with_notes_of(self, original: History) -> History:
@@ -566,14 +567,14 @@ def decode_operation(row: Sequence[int], columns: Columns) -> Op:
         error=values[error],
         invoked=invoked,
         returned=None if returned == NEVER else returned,
-        invoke_index=none_if_unknown(invoke_index),
-        return_index=none_if_unknown(return_index),
-        invoke_time=none_if_unknown(invoke_time),
-        return_time=none_if_unknown(return_time),
+        invoke_index=convert_unknown_sentinel_to_none(invoke_index),
+        return_index=convert_unknown_sentinel_to_none(return_index),
+        invoke_time=convert_unknown_sentinel_to_none(invoke_time),
+        return_time=convert_unknown_sentinel_to_none(return_time),
         node=values[node],
         op=values[op],
         workload=values[workload] or "",
-        line=none_if_unknown(line),
+        line=convert_unknown_sentinel_to_none(line),
         fields=values[fields] if fields else None,
         result_fields=values[result_fields] if result_fields else None,
     )

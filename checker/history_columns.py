@@ -91,7 +91,7 @@ EXTRA_FIELDS = ("fields", "result_fields")
 OPTIONAL_FIELDS = ("node", "op", "workload", *EXTRA_FIELDS)
 
 
-def none_if_unknown(number: int) -> int | None:
+def convert_unknown_sentinel_to_none(number: int) -> int | None:
     if number == UNKNOWN:
         return None
     return number

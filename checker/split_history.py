@@ -10,11 +10,11 @@ from typing import overload
 
 import numpy as np
 
-from .history import ColumnarOperations, History, Op, renumber_ops_stored_outside_columns
+from .history import ColumnarOperations, History, Op, remap_operation_row_numbers
 from .history_columns import Columns
 from .models.base import Model, needs_whole_history
-from .models.keys_in_values import has_keyed_and_unkeyed_operations
-from .models.user_model_guard import call_partition_safely, is_builtin_model
+from .models.extract_embedded_keys import has_keyed_and_unkeyed_operations
+from .models.user_model_validation import get_validated_partition_key, is_builtin_model
 from .value_interning import Integers
 
 _MIN_OPS_FOR_COLUMNS = 200
@@ -65,9 +65,7 @@ class SelectedOperations(Sequence[Op]):
         if self._rows is not None:
             rows = self._rows[indices]
         return tuple(
-            ColumnarOperations(
-                self.history_columns.take(rows), renumber_ops_stored_outside_columns(self._inexact_ops, rows)
-            )
+            ColumnarOperations(self.history_columns.take(rows), remap_operation_row_numbers(self._inexact_ops, rows))
         )
 
     def __len__(self) -> int:
@@ -109,7 +107,7 @@ def is_user_model_without_partition(model: Model) -> bool:
     )
 
 
-def find_keyless_function(history: History, model: Model) -> str | None:
+def find_keyless_operation_name(history: History, model: Model) -> str | None:
     """Returns the function name of the first operation without a key, if all keys must be checked together.
 
     That is necessary if other operations do have keys, and a user-defined model does not define `partition`. The
@@ -122,14 +120,14 @@ def find_keyless_function(history: History, model: Model) -> str | None:
 
 def split_by_object(history: History, model: Model) -> dict[Hashable, Sequence[Op]]:
     """Returns the operations of each object. The objects are in order of first appearance."""
-    if find_keyless_function(history, model):
+    if find_keyless_operation_name(history, model):
         return {None: history.operations}
     is_columnar = isinstance(history.operations, ColumnarOperations) and len(history) >= _MIN_OPS_FOR_COLUMNS
     if is_columnar and type(model).partition is Model.partition:
         return _split_columns_by_key(history.columns, history.kept)
     ops_by_object: dict[Hashable, list[Op]] = {}
     for op in history:
-        ops_by_object.setdefault(call_partition_safely(model, op), []).append(op)
+        ops_by_object.setdefault(get_validated_partition_key(model, op), []).append(op)
     return dict(ops_by_object)
 
 

@@ -1,8 +1,8 @@
 """Checks a history while it grows: `Checker` takes one event at a time and reports a violation as soon as it is proved.
 
 Each object (usually a key) is checked separately. For a list, each read is compared with the longest read so far
-(`fast/append_only_online.py`). All other objects use a breadth-first search that waits for the outcomes of open
-operations (`search/online_sweep.py`). Both algorithms forget what is already decided.
+(`fast/incremental_list_checker.py`). All other objects use a breadth-first search that waits for the outcomes of open
+operations (`search/incremental_linearizability_search.py`). Both algorithms forget what is already decided.
 
 Some objects cannot be checked online, for example because the frontier grows too large or the model needs the whole
 history. These are checked with `check` from time to time, as long as their operations fit into memory.
@@ -23,18 +23,18 @@ import msgspec
 
 from .budget import Budget, BudgetMeter, OutOfBudgetError, validate_budget_type
 from .check import check
-from .fast.append_only_online import DuplicateAppendError, OnlineListChecker
+from .detect_unused_history_fields import count_unused_fields
+from .fast.incremental_list_checker import DuplicateAppendError, OnlineListChecker
 from .history import EventPairer, History, Op, extract_extra_fields, freeze, get_event_process
-from .ignored_input import NEMESIS_EVENTS, IgnoredKind, IgnoredTally
 from .models.base import Model, ModelError, format_frozen_value, needs_whole_history, validate_operations
 from .models.function_aliases import resolve_function_alias
 from .models.lists import AppendList
-from .models.update_result_inference import has_result_needing_interpretation
-from .models.user_model_guard import call_partition_safely, describe_exception, validate_model_instance
-from .search.online_sweep import CannotCheckOnlineError, OnlineSweep
+from .models.update_result_inference import has_ambiguous_update_result
+from .models.user_model_validation import describe_exception, get_validated_partition_key, validate_model_instance
+from .report_ignored_input import NEMESIS_EVENTS, IgnoredKind, IgnoredTally
+from .search.incremental_linearizability_search import CannotCheckOnlineError, OnlineSweep
 from .split_history import is_user_model_without_partition
 from .timestamp_order import TimestampMonitor
-from .unused_fields import count_unused_fields
 from .verdict import INVALID, UNKNOWN, VALID, Verdict, worst_verdict
 
 _MAX_FRONTIER_SIZE = 1 << 9
@@ -109,7 +109,7 @@ class _StreamedObject:
         if self.stored_ops is not None:
             self.stored_ops.append(op)
             self.stored_bytes += _OPERATION_BYTES + sys.getsizeof(op.value) + sys.getsizeof(op.result)
-        if not self._must_wait_for_end and not op.workload and has_result_needing_interpretation(self._model, op):
+        if not self._must_wait_for_end and not op.workload and has_ambiguous_update_result(self._model, op):
             self._must_wait_for_end = True
             self.stop_online_check(f"only the whole history shows what the results of {op.f} mean")
         if not self.offline_reason:
@@ -294,7 +294,7 @@ class Checker:
         is_single_object = needs_whole_history(type(self.model))
         key = None
         if not is_single_object:
-            key = call_partition_safely(self.model, op)
+            key = get_validated_partition_key(self.model, op)
         self._open_keys[process] = key
         if self._objects and is_user_model_without_partition(self.model) and (key is None) != (None in self._objects):
             raise ModelError(

@@ -9,13 +9,13 @@ from types import ModuleType
 from typing import Any
 
 from .models.base import Model, ModelError
-from .models.user_model_guard import describe_exception, validate_model_instance
+from .models.user_model_validation import describe_exception, validate_model_instance
 
 EXITED_WHILE_LOADING = "ended the program while it was loaded: put what it runs under if __name__ == '__main__'"
 _FILE_REFERENCE = re.compile(r"(?P<file>.+\.py)(?::(?P<name>\w+))?")
 
 
-def is_file_reference(name: str) -> bool:
+def is_model_file_path(name: str) -> bool:
     """Checks whether a name has the form FILE.py or FILE.py:Name."""
     return _FILE_REFERENCE.fullmatch(name) is not None
 

@@ -14,7 +14,7 @@ import msgspec
 
 from .explain import precedence_graph
 from .history import Op
-from .ignored_input import Ignored, describe_ignored_input
+from .report_ignored_input import Ignored, describe_ignored_input
 
 VALID, INVALID, UNKNOWN = "valid", "invalid", "unknown"
 _WORST_FIRST = (INVALID, UNKNOWN, VALID)

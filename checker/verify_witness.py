@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from .history import FAIL, Op
 from .models.base import Model, State
-from .models.user_model_guard import strip_undeclared_fields
+from .models.user_model_validation import strip_undeclared_fields
 
 
 def find_linearization_error(model: Model, operations: Sequence[Op], order: Sequence[Op]) -> str:

@@ -216,9 +216,9 @@ def _handle_global_options(
     if not version:
         return
     # This import is slow, and most commands do not need it.
-    from splitbrain.harness.adapters.builtin.builds import working_tree_state
+    from splitbrain.harness.adapters.builtin.resolve_node_builds import read_git_revision_and_dirty_flag
 
-    working_tree = working_tree_state()
+    working_tree = read_git_revision_and_dirty_flag()
     text = f"{PROGRAM_NAME} {VERSION}"
     if working_tree["revision"]:
         text += f", revision {working_tree['revision'][:12]}"

@@ -22,7 +22,7 @@ from splitbrain.checker import History, Model, check, make_model
 from splitbrain.harness.adapters.api import NotDone
 from splitbrain.harness.adapters.catalog import prepare_adapter
 from splitbrain.harness.cluster import ClusterError, ClusterReport, Completion, Fault, FaultProgress
-from splitbrain.harness.clusters.node_control import NodeControl, ObservedNode
+from splitbrain.harness.clusters.pytest_node_control import NodeControl, ObservedNode
 from splitbrain.harness.clusters.real_cluster import RealCluster
 from splitbrain.harness.config.plan import FAULT_NAMES_BY_KIND, Plan, with_workloads
 from splitbrain.harness.config.plan_validation import validate_node_count
@@ -30,11 +30,11 @@ from splitbrain.harness.driver.loop import FIRST_LEADER_TIMEOUT_SECONDS
 from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY
 from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.catalog import FAULT_TYPES, qualify_fault_name
+from splitbrain.harness.faults.catalog import FAULT_TYPES, expand_short_fault_name
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
-from splitbrain.harness.faults.compound.real_driver import DISK_FAULT_TYPES
+from splitbrain.harness.faults.compound.run_on_real_nodes import DISK_FAULT_TYPES
 from splitbrain.harness.faults.crash import CRASH
-from splitbrain.harness.nodes.node_output import summarize_node_output
+from splitbrain.harness.nodes.extract_node_errors import summarize_node_output
 from splitbrain.harness.runner.cluster_lifecycle import CLUSTER_OPENERS
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.text import escape_for_terminal, join_with_and
@@ -276,7 +276,7 @@ class ClusterUnderTest:
 
         Raises `UsageError` for an invalid name, and `ClusterError` if this cluster does not support the fault.
         """
-        fault_type, _, variant = qualify_fault_name(name).partition(":")
+        fault_type, _, variant = expand_short_fault_name(name).partition(":")
         require_known_name("fault", fault_type, (*FAULT_TYPES, *FAULT_NAMES_BY_KIND))
         policy = FAULT_TYPES[fault_type].schedule_policy if fault_type in FAULT_TYPES else None
         if policy is None:

@@ -4,7 +4,7 @@ A planted bug is a deliberate, realistic mistake that the tests must find. It is
 correct one. Some bugs also change timeouts or sizes to trigger more often. Those settings alone break nothing.
 
 The rest of the node knows nothing about bugs, and the correct build is `raftnode.build.CURRENT`. Bugs in the state
-machine, client handling, snapshots and storage are in `store_bugs.py`.
+machine, client handling, snapshots and storage are in `planted_store_bugs.py`.
 """
 
 # ruff: noqa: FBT001 - buggy functions have the signatures of the correct ones
@@ -13,10 +13,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from . import store_bugs
-from .bug_decorators import SECOND, SLOW_STEP_DOWN, Bug, breaks, caught_by, planted, similar_public_bugs
+from . import planted_store_bugs
 from .configuration import IndexedConfiguration, all_voters
 from .messages import Configuration, Entry, HardState, Limits
+from .planted_bug_decorators import SECOND, SLOW_STEP_DOWN, Bug, breaks, caught_by, planted, similar_public_bugs
 from .rules import RAFT, REFUSAL, VOTE, Quorum, VoterSets, required_persist
 from .storage import DURABLE
 
@@ -503,4 +503,6 @@ def restart_forgets_lease(_promised: int) -> int:
     return 0
 
 
-BUGS: dict[str, Bug] = {bug.name: bug for bug in (*vars().values(), *vars(store_bugs).values()) if isinstance(bug, Bug)}
+BUGS: dict[str, Bug] = {
+    bug.name: bug for bug in (*vars().values(), *vars(planted_store_bugs).values()) if isinstance(bug, Bug)
+}

@@ -110,7 +110,7 @@ def add_learners(configuration: Configuration, target: Configuration) -> Configu
     return Configuration(configuration.voters, (), (*configuration.learners, *new_ids), members)
 
 
-def enter_joint(configuration: Configuration, target: Configuration) -> Configuration:
+def build_joint_configuration(configuration: Configuration, target: Configuration) -> Configuration:
     """Returns C_old,new, which needs a majority of both the old and the new voters (thesis 4.3)."""
     members = _collect_members((target, configuration), (*everyone(target), *configuration.voters))
     return Configuration(target.voters, configuration.voters, target.learners, members)
@@ -123,7 +123,7 @@ def build_final_configuration(configuration: Configuration) -> Configuration:
     return Configuration(configuration.voters, (), configuration.learners, members)
 
 
-def add_incarnations(configuration: Configuration, reported: dict[str, int]) -> Configuration:
+def add_data_directory_ids(configuration: Configuration, reported: dict[str, int]) -> Configuration:
     """Returns a copy of the configuration with its missing data directory ids filled in from `reported`.
 
     Cluster-wide settings are stored like those ids, and are filled in too.

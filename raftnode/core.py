@@ -59,12 +59,12 @@ from .replica import (
     LIFE,
     Core,
     activate_configuration,
-    append_step_persist_and_events,
+    append_disk_write_and_log_events,
     describe_last_log_entry,
     emit_configuration_event,
     emit_durable_state_event,
     emit_protocol_event,
-    persist_number_required_to_send,
+    get_disk_write_to_await_before_sending,
     randomize_election_timeout,
     replace_log_with_snapshot,
     reset_election_timer,
@@ -174,7 +174,7 @@ def step(core: Core, event: Event, now: int) -> list[Effect]:
     if len(core.configurations) > 1 and core.configurations[1][0] <= core.commit:
         _on_configuration_committed(core, now)
     if core.dirty or core.commit != core.last_logged_commit:
-        append_step_persist_and_events(core, now)
+        append_disk_write_and_log_events(core, now)
     effects = core.effects
     core.effects = []
     return effects
@@ -331,7 +331,7 @@ def _on_append_entries(core: Core, message: AppendEntries, now: int) -> None:
         return
     if not core.rules.accepts_leader_term(message.term, core.term):
         rejection = AppendReply(core.term, core.id, False, 0, 0, 0, message.round, core.incarnation)
-        send_to_peer(core, message.leader, rejection, persist_number_required_to_send(core, REFUSAL))
+        send_to_peer(core, message.leader, rejection, get_disk_write_to_await_before_sending(core, REFUSAL))
         return
     _on_leader_contact(core, message.term, message.leader, now)
     if message.prev_index <= core.commit and message.term == core.term:
@@ -366,7 +366,7 @@ def _on_install_snapshot(core: Core, message: InstallSnapshot, now: int) -> None
         return
     if not core.rules.accepts_leader_term(message.term, core.term):
         rejection = InstallReply(core.term, core.id, message.snapshot.id, 0, False, 0, core.incarnation)
-        send_to_peer(core, message.leader, rejection, persist_number_required_to_send(core, REFUSAL))
+        send_to_peer(core, message.leader, rejection, get_disk_write_to_await_before_sending(core, REFUSAL))
         return
     _on_leader_contact(core, message.term, message.leader, now)
     snapshots.on_install_snapshot(core, message)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from . import membership, operator_problems, reads, replication
+from . import membership, operator_warnings, reads, replication
 from .configuration import everyone
 from .messages import Entry, Noop, RequestVote, TimeoutNow, VoteReply
 from .replica import (
@@ -16,7 +16,7 @@ from .replica import (
     append_to_log,
     describe_last_log_entry,
     emit_protocol_event,
-    persist_number_required_to_send,
+    get_disk_write_to_await_before_sending,
     randomize_election_timeout,
     reset_election_timer,
     send_to_peer,
@@ -132,7 +132,7 @@ def _request_votes(core: Core, term: int, *, pre: bool, transfer: bool = False) 
     message = RequestVote(term, core.id, log.last_index, log.last_term, pre, core.round, transfer, core.incarnation)
     for voter in core.voters:
         if voter != core.id:
-            send_to_peer(core, voter, message, persist_number_required_to_send(core, QUESTION))
+            send_to_peer(core, voter, message, get_disk_write_to_await_before_sending(core, QUESTION))
 
 
 def count_own_vote_if_durable(core: Core, now: int) -> None:
@@ -209,14 +209,14 @@ def _send_vote_reply(core: Core, message: RequestVote, *, granted: bool) -> None
     if core.configured_at <= core.commit and message.candidate not in everyone(core.configuration):
         excluded = core.configured_at
     reply = VoteReply(term, core.id, granted, message.pre, message.round, core.incarnation, excluded)
-    send_to_peer(core, message.candidate, reply, persist_number_required_to_send(core, kind))
+    send_to_peer(core, message.candidate, reply, get_disk_write_to_await_before_sending(core, kind))
 
 
 def on_vote_reply(core: Core, now: int, message: VoteReply) -> None:
     """Counts a vote for the current election. Each voter counts once, however many replies it sends."""
     if message.excluded >= max(core.configured_at, core.removed_at + 1):
         core.removed_at = message.excluded
-        operator_problems.report_removal_from_cluster(core, message.excluded)
+        operator_warnings.report_removal_from_cluster(core, message.excluded)
     # A granted pre-vote only echoes the term that the candidate proposed, so its higher term is ignored.
     is_granted_pre_vote = message.pre and message.granted
     if core.rules.reply_forces_step_down(message.term, core.term) and not is_granted_pre_vote:

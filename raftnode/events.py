@@ -5,8 +5,8 @@ lines from one iteration of the event loop are written in one call, so lines fro
 interleave. They are written before any other output of that iteration reaches the disk or a peer. `kill -9` therefore
 never loses an event whose effects others can observe, unless the reader of a pipe has fallen behind.
 
-Most kinds come from the core's Note effects. The server adds `ready`, `torn-tail` and `stopping`, and `event_file.py`
-adds markers for missing lines.
+Most kinds come from the core's Note effects. The server adds `ready`, `torn-tail` and `stopping`, and
+`event_log_writer.py` adds markers for missing lines.
 """
 
 from __future__ import annotations

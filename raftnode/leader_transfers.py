@@ -18,7 +18,7 @@ from .replica import (
     Core,
     LeadershipTransfer,
     emit_protocol_event,
-    get_incarnation_and_origin,
+    get_directory_id_and_cluster_id,
     reply_to_request,
     send_to_peer,
 )
@@ -67,7 +67,7 @@ def _maybe_send_timeout_now(core: Core, transfer: LeadershipTransfer) -> None:
         send_to_peer(
             core,
             transfer.target,
-            TimeoutNow(core.term, core.id, *get_incarnation_and_origin(core)),
+            TimeoutNow(core.term, core.id, *get_directory_id_and_cluster_id(core)),
             core.candidacy_persist,
         )
 

@@ -168,8 +168,8 @@ def _enter_joint(core: Core, change: MembershipChange) -> None:
         incarnation = core.progress[voter].incarnation
         if incarnation:
             reported[voter] = incarnation
-    joint = config.enter_joint(core.configuration, change.target)
-    _append_configuration(core, config.add_incarnations(joint, reported))
+    joint = config.build_joint_configuration(core.configuration, change.target)
+    _append_configuration(core, config.add_data_directory_ids(joint, reported))
 
 
 def _record_incarnations(core: Core) -> None:
@@ -189,7 +189,7 @@ def _record_incarnations(core: Core) -> None:
     unrecorded = {name: reported[name] for name in names if name in reported and name not in recorded}
     core.has_unrecorded_ids = False  # This becomes True again when another follower reports its data directory id.
     if unrecorded:
-        _append_configuration(core, config.add_incarnations(core.configuration, unrecorded))
+        _append_configuration(core, config.add_data_directory_ids(core.configuration, unrecorded))
 
 
 def _append_configuration(core: Core, configuration: Configuration) -> None:

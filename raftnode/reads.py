@@ -25,7 +25,14 @@ from __future__ import annotations
 
 from .machine import PAGE_BYTES, execute_query, json_size
 from .messages import NotLeader, Query, Read, ReadIndex, ReadIndexReply, Request, Scan, Unconfirmed
-from .replica import LEADER, Core, UnconfirmedRead, persist_number_required_to_send, reply_to_request, send_to_peer
+from .replica import (
+    LEADER,
+    Core,
+    UnconfirmedRead,
+    get_disk_write_to_await_before_sending,
+    reply_to_request,
+    send_to_peer,
+)
 from .rules import QUESTION, REFUSAL, quorum_value
 
 REJECTED_INDEX = -1
@@ -65,7 +72,7 @@ def accept_read_requests(core: Core, requests: list[Request], now: int) -> None:
             core,
             core.leader,
             ReadIndex(core.term, core.id, core.last_ticket),
-            persist_number_required_to_send(core, QUESTION),
+            get_disk_write_to_await_before_sending(core, QUESTION),
         )
     elif _has_lease(core, now):
         core.ready_reads += [(_read_index(core), token, query) for token, query in linearizable]
@@ -214,7 +221,7 @@ def _reject_read_index(core: Core, follower: str, ticket: int) -> None:
         core,
         follower,
         ReadIndexReply(core.term, ticket, REJECTED_INDEX),
-        persist_number_required_to_send(core, REFUSAL),
+        get_disk_write_to_await_before_sending(core, REFUSAL),
     )
 
 

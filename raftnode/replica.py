@@ -270,7 +270,7 @@ class Core:
     # The confirmed reads that wait until their index is applied, as (index, request id, query).
     ready_reads: list[tuple[int, int, Query]] = field(default_factory=list)
 
-    # Problems that need an operator; see `operator_problems.py`.
+    # Problems that need an operator; see `operator_warnings.py`.
     problems: dict[str, str] = field(default_factory=dict)  # Maps a node id to a message for the operator.
     removed_at: int = 0  # If a peer reported that this node was removed, the log index of the removal; otherwise 0.
 
@@ -280,12 +280,12 @@ class Core:
     last_logged_commit: int = 0  # The commit index in the last "committed" event that was logged.
 
 
-def persist_number_required_to_send(core: Core, kind: str) -> int:
+def get_disk_write_to_await_before_sending(core: Core, kind: str) -> int:
     """Returns the number of the disk write that must be durable before a message of this kind may be sent."""
     return core.rules.required_persist(kind, core.issued, core.dirty)
 
 
-def get_incarnation_and_origin(core: Core) -> tuple[int, int]:
+def get_directory_id_and_cluster_id(core: Core) -> tuple[int, int]:
     """Returns the id of this node's data directory and the id of its cluster, which a leader sends in its messages."""
     return core.incarnation, core.known.get(ORIGIN, 0)
 
@@ -442,7 +442,7 @@ def emit_configuration_event(core: Core) -> None:
     )
 
 
-def append_step_persist_and_events(core: Core, now: int) -> None:
+def append_disk_write_and_log_events(core: Core, now: int) -> None:
     """Completes the effects of one step: adds the disk write at the front, and the event log lines at the end.
 
     Those lines report which entries were appended and committed.

@@ -14,7 +14,7 @@ from typing import TypeAlias
 
 import msgspec
 
-from . import operator_problems, snapshots
+from . import operator_warnings, snapshots
 from .machine import apply
 from .messages import (
     Answer,
@@ -34,8 +34,8 @@ from .replica import (
     Core,
     FollowerProgress,
     append_to_log,
-    get_incarnation_and_origin,
-    persist_number_required_to_send,
+    get_directory_id_and_cluster_id,
+    get_disk_write_to_await_before_sending,
     reply_to_request,
     send_to_peer,
     truncate_log,
@@ -129,7 +129,7 @@ def on_append_entries(core: Core, message: AppendEntries) -> None:
         _skip_compacted_entries(core, message)
         return
     if message.lost > log.last_index:
-        operator_problems.report_lost_entries(core, core.id, log.last_index, message.lost)
+        operator_warnings.report_lost_entries(core, core.id, log.last_index, message.lost)
     local_term: int | None = log.last_term
     if prev_index != log.last_index:
         local_term = log.term_at(prev_index)
@@ -211,7 +211,7 @@ def _reject_entries(core: Core, message: AppendEntries) -> None:
     response = AppendReply(
         message.term, core.id, False, prev_index, *hint, message.round, core.incarnation, core.no_vote_period_ns
     )
-    send_to_peer(core, message.leader, response, persist_number_required_to_send(core, REFUSAL))
+    send_to_peer(core, message.leader, response, get_disk_write_to_await_before_sending(core, REFUSAL))
 
 
 # --- leader -----------------------------------------------------------------------------------------------------------
@@ -297,7 +297,7 @@ def _check_for_lost_entries(core: Core, progress: FollowerProgress, message: App
         _start_probing(core, progress, progress.match + 1)
     elif message.round >= progress.recheck_round:
         last = message.hint_index - 1
-        operator_problems.report_lost_entries(core, message.follower, last, progress.match)
+        operator_warnings.report_lost_entries(core, message.follower, last, progress.match)
         progress.lost_index = progress.match
         progress.match = 0
         progress.recheck_round = 0
@@ -449,7 +449,7 @@ def _build_append_entries(core: Core, cache: MessageCache, first: int, max_entri
     if first <= log.last_index:
         prev_term = log.term_at(first - 1) or 0
     message = AppendEntries(
-        core.term, core.id, first - 1, prev_term, entries, core.commit, round_, *get_incarnation_and_origin(core)
+        core.term, core.id, first - 1, prev_term, entries, core.commit, round_, *get_directory_id_and_cluster_id(core)
     )
     cache[first, max_entries, round_] = message
     return message

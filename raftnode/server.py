@@ -35,21 +35,11 @@ from .answers import Asked, HttpAnswer, answer_for, readiness_response, success_
 from .bodies import SnapshotBegun
 from .build import Build
 from .core import OverruledError, recover, step
-from .event_file import EventFile
+from .event_log_writer import EventFile
 from .failpoints import Failpoints
 from .files import LocalFiles
 from .http_api import LocalRequest
 from .http_connections import ClientConnection, ConnectionTable, NodeHandlers, encode_common_headers, listen_for_clients
-from .introspection import (
-    DiskState,
-    NodeStateView,
-    collect_core_metrics,
-    get_health,
-    get_log_page,
-    get_members,
-    get_readiness,
-    get_status,
-)
 from .messages import (
     Arrived,
     Configuration,
@@ -82,6 +72,16 @@ from .readiness_probe import ReadinessProbe
 from .replica import LEADER, Core
 from .request_trace import RequestTrace, add_trace_to_body, record_core_step_in_traces
 from .routes import METRICS_MEDIA_TYPE
+from .status_reports import (
+    DiskState,
+    NodeStateView,
+    collect_core_metrics,
+    get_health,
+    get_log_page,
+    get_members,
+    get_readiness,
+    get_status,
+)
 from .storage import (
     DamagedError,
     ForeignError,
@@ -271,7 +271,7 @@ def process_input_batch(node: RunningNode) -> None:
         now_ns = time.monotonic_ns()
         node.metrics.turns += 1
         expire_requests(node, now_ns)
-        for event in take_queued_core_events(node):
+        for event in drain_input_queues_into_events(node):
             step_core(node, event, now_ns)
         if now_ns >= node.core.deadline:
             step_core(node, Ticked(), now_ns)
@@ -311,7 +311,7 @@ def step_core(node: RunningNode, event: Event, now_ns: int) -> None:
     perform_effects(node, effects)
 
 
-def take_queued_core_events(node: RunningNode) -> list[Event]:
+def drain_input_queues_into_events(node: RunningNode) -> list[Event]:
     """Empties the input queues, and returns their contents as events for the Raft core.
 
     Completed disk writes come first. Cancellations come last, because they can refer to requests in the same batch.

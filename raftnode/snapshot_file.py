@@ -41,7 +41,7 @@ from .messages import (
     SnapshotReady,
     SnapshotSpoilt,
 )
-from .snapshot_content import ContentError, decode_snapshot_parts, encode_snapshot_parts, start_snapshot_digest
+from .snapshot_encoding import ContentError, decode_snapshot_parts, encode_snapshot_parts, start_snapshot_digest
 
 FORMAT = 2  # the format version of the entire data directory (`storage.py`)
 MAGIC = b"RAFTSNAP"
@@ -77,7 +77,7 @@ _header_decoder = msgspec.msgpack.Decoder(_SnapshotHeader)
 _footer_decoder = msgspec.msgpack.Decoder(_SnapshotFooter)
 
 
-def snapshot_name(index: int) -> str:
+def snapshot_file_name(index: int) -> str:
     """Returns the file name for a snapshot that ends at `index`. The names sort from oldest to newest."""
     return f"{PREFIX}{index:016d}{SUFFIX}"
 
@@ -155,7 +155,7 @@ class SnapshotFiles:
             yield None
         finally:
             files.close(handle)
-        name = snapshot_name(last.index)
+        name = snapshot_file_name(last.index)
         files.rename(temporary, f"{self._directory}/{name}")
         yield None
         files.sync_directory(self._directory)

@@ -25,13 +25,13 @@ from .replica import (
     IncomingSnapshot,
     activate_configuration,
     emit_protocol_event,
-    get_incarnation_and_origin,
-    persist_number_required_to_send,
+    get_directory_id_and_cluster_id,
+    get_disk_write_to_await_before_sending,
     replace_log_with_snapshot,
     send_to_peer,
 )
 from .rules import ACKNOWLEDGEMENT
-from .snapshot_content import start_snapshot_digest
+from .snapshot_encoding import start_snapshot_digest
 
 TRANSFER_GRACE_FACTOR = 4
 """While a snapshot is being sent, the log may grow to this multiple of its usual limit, plus the snapshot's size."""
@@ -232,7 +232,7 @@ def _send_install_reply(core: Core, leader: str, snapshot: Snapshot, offset: int
     if done:
         match = snapshot.last.index
     reply = InstallReply(core.term, core.id, snapshot.id, offset, done, match, core.incarnation)
-    send_to_peer(core, leader, reply, persist_number_required_to_send(core, ACKNOWLEDGEMENT))
+    send_to_peer(core, leader, reply, get_disk_write_to_await_before_sending(core, ACKNOWLEDGEMENT))
 
 
 # --- leader -----------------------------------------------------------------------------------------------------------
@@ -305,7 +305,9 @@ def send_snapshot_parts(core: Core, peer: str, progress: FollowerProgress, now: 
         # Send a message without data, which asks the follower which part it needs next.
         end = frames + 1
     for part in range(progress.next_part, end):
-        message = InstallSnapshot(core.term, core.id, progress.snapshot, part, b"", *get_incarnation_and_origin(core))
+        message = InstallSnapshot(
+            core.term, core.id, progress.snapshot, part, b"", *get_directory_id_and_cluster_id(core)
+        )
         core.effects.append(Send(peer, message, core.candidacy_persist))
     if progress.next_part < end:
         progress.next_part = end

@@ -63,12 +63,12 @@ _StoredPersist = tuple[int, int, str, int, tuple[Entry, ...], Base, bool]
 BATCH_START_PATTERN = rb"[\x91-\x9f]\x97|\xdc..\x97|\xdd....\x97"
 
 
-def segment_name(first_record: int) -> str:
+def segment_file_name(first_record: int) -> str:
     """Returns the file name of the segment that starts with the given record number."""
     return f"log-{first_record:016d}.wal"
 
 
-FIRST_SEGMENT_NAME = segment_name(1)
+FIRST_SEGMENT_NAME = segment_file_name(1)
 
 
 def is_segment(name: str) -> bool:
@@ -441,9 +441,9 @@ class WriteAheadLog:
         state = self.hard_state
         self.header = msgspec.structs.replace(self.header, record=number, term=state.term, vote=state.vote)
         content, checksum = encode_segment_header(self.last_checksum, self.header)
-        _write_atomically(self.files, self.directory, segment_name(number), content)
+        _write_atomically(self.files, self.directory, segment_file_name(number), content)
         self.files.close(self.handle)
-        self.handle = self.files.open(f"{self.directory}/{segment_name(number)}")
+        self.handle = self.files.open(f"{self.directory}/{segment_file_name(number)}")
         self.last_record = number
         self.last_checksum = checksum
         self.newest_segment_bytes = len(content)
@@ -455,7 +455,7 @@ class WriteAheadLog:
             first_remaining = min(*(segment.lowest_index for segment in self.segments[1:]), self.last_index + 1)
             if first_remaining - 1 > index:
                 return
-            self.files.remove(f"{self.directory}/{segment_name(self.segments[0].first_record)}")
+            self.files.remove(f"{self.directory}/{segment_file_name(self.segments[0].first_record)}")
             # Sync after each deletion, or a power failure could leave a gap between segments that looks like damage.
             self.files.sync_directory(self.directory)
             del self.segments[0]
@@ -594,7 +594,7 @@ def open_log(
         # Leaving the vote empty is safe, because a vote is sent only after its term is durable.
         replay.hard_state = HardState(loaded.snapshot.last.term, "")
     base = _find_log_base(replay, loaded)
-    handle = files.open(f"{directory}/{segment_name(replay.segments[-1].first_record)}")
+    handle = files.open(f"{directory}/{segment_file_name(replay.segments[-1].first_record)}")
     if torn is not None:
         # Truncate before appending anything, because recovery never reads past a bad record.
         size = storage.size_after_tear(torn.offset, size)

@@ -57,11 +57,11 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
         },
         "checker": {
             "",
-            "file_check",
+            "check_history_file",
             "follow_growing_file",
             "formats.convert",
             "formats.history_loader",
-            "formats.history_folders",
+            "formats.find_history_files",
             "formats.porcupine",
             "user_models",
             "verdict",
@@ -279,7 +279,7 @@ def test_every_module_is_reachable_from_an_entry_point() -> None:
         if 'if __name__ == "__main__"' in module.text or name.endswith("__main__") or started or command or loaded:
             pending.append(name)
     # `./splitbrain`, `splitbrain.runs` and `splitbrain.testing` import these modules.
-    pending += ["harness.bootstrap", "harness.reports.dataframes", "harness.testing"]
+    pending += ["harness.set_up_virtualenv", "harness.reports.dataframes", "harness.testing"]
     reached: set[str] = set()
     while pending:
         name = pending.pop()
@@ -353,6 +353,6 @@ def test_paths_in_documents_and_comments_exist() -> None:
 
 def test_bootstrap_imports_only_the_standard_library() -> None:
     """`./splitbrain` runs the bootstrap module before any package is installed."""
-    bootstrap = next(module for module in product_modules() if module.relative_path == "harness/bootstrap.py")
+    bootstrap = next(module for module in product_modules() if module.relative_path == "harness/set_up_virtualenv.py")
     allowed = set(sys.stdlib_module_names)
     assert [statement.module for statement in bootstrap.imports if statement.module.split(".")[0] not in allowed] == []

@@ -32,7 +32,7 @@ def test_simulated_modules_include_the_node_the_workloads_and_the_simulator() ->
     paths = {module.relative_path for module in simulated_modules()}
     assert {f"raftnode/{name}.py" for name in ("core", "rules", "storage", "answers", "http_api")} <= paths
     simulator = {path.relative_to(ROOT).as_posix() for path in (ROOT / "harness" / "sim").rglob("*.py")}
-    assert simulator - {"harness/sim/setup.py"} <= paths
+    assert simulator - {"harness/sim/cluster_factory.py"} <= paths
     assert {path.relative_to(ROOT).as_posix() for path in (ROOT / "workloads").glob("*.py")} <= paths
 
 

@@ -6,7 +6,7 @@ import re
 import shutil
 from pathlib import Path
 
-from splitbrain.harness.reports.counterexample import counterexample_rows
+from splitbrain.harness.reports.counterexample import build_counterexample_table_rows
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.run_report import write_counterexample, write_report
 from tests.support.source_tree import ROOT
@@ -19,7 +19,7 @@ def test_report_and_counterexample_can_be_rendered_again_from_the_sample(tmp_pat
     run = read_run(folder)
     assert (run.metadata["outcome"], run.metadata["build"]["name"]) == ("violation", "bug:read-without-quorum")
     assert run.warnings == []
-    assert [row.impossible for row in counterexample_rows(run)].count(True) == 1
+    assert [row.impossible for row in build_counterexample_table_rows(run)].count(True) == 1
     assert (folder / "report.png").read_bytes().startswith(b"\x89PNG")
     report = write_report(folder).read_text()
     assert run.metadata["explanation"].split(",")[0] in report

@@ -45,7 +45,7 @@ def keys_used_by(transactions: Iterable[Sequence[Step]]) -> list[str]:
     return sorted(keys, key=lambda key: (len(key), key))
 
 
-def used_key_groups(transactions: Iterable[Sequence[Step]]) -> list[str]:
+def list_key_groups_used(transactions: Iterable[Sequence[Step]]) -> list[str]:
     """Returns the groups of keys that the transactions use. For example, "m3-a" and "m3-b" form the group "m3"."""
     return list(dict.fromkeys(key.rpartition("-")[0] for key in keys_used_by(transactions)))
 
@@ -57,12 +57,12 @@ def split_reads_into_transactions(keys: Sequence[str]) -> list[list[Step]]:
     ]
 
 
-def long_fork_group_keys(groups: Iterable[str]) -> list[str]:
+def list_keys_in_long_fork_groups(groups: Iterable[str]) -> list[str]:
     """Returns all keys in the given groups of the `long-fork` workload, such as "f0-0", "f0-1" and "f0-2" for "f0"."""
     return [f"{group}-{number}" for group in groups for number in range(KEYS_PER_FORK_GROUP)]
 
 
-def keys_of_two_key_group(group: str) -> tuple[str, str]:
+def get_key_pair_for_group(group: str) -> tuple[str, str]:
     """Returns the two keys that a transaction of the `multi` workload uses, such as "m3-a" and "m3-b" for "m3"."""
     return f"{group}-a", f"{group}-b"
 
@@ -98,7 +98,7 @@ class ForkGenerator(KeyedGenerator):
     def next_op(self, now: int, free: int) -> Op | None:
         if not self._upcoming:
             self._group += 1
-            keys = long_fork_group_keys([f"f{self._group}"])
+            keys = list_keys_in_long_fork_groups([f"f{self._group}"])
             writes: list[list[Step]] = [[["w", key, 1]] for key in keys]
             reads = [build_read_micro_ops(keys) for _ in range(READS_PER_FORK_GROUP)]
             self._upcoming = writes + reads
@@ -116,7 +116,7 @@ class GroupGenerator(KeyedGenerator):
         super().__init__(seed, "multi", "m", ACTIVE_PAIRS, USES_PER_PAIR)
 
     def next_op(self, now: int, free: int) -> Op | None:
-        keys = keys_of_two_key_group(self._next_key())
+        keys = get_key_pair_for_group(self._next_key())
         step_count = self._draw.randint(1, MAX_STEPS)
         steps: list[Step] = []
         for key in self._draw.choices(keys, k=step_count):
@@ -156,7 +156,9 @@ LONG_FORK = replace(
     says="write keys once and read them together; finds two writes that two readers saw in opposite orders",
     make=ForkGenerator,
     value=lambda number: [["w", f"healed-{number}", 1]],
-    closing=lambda transactions: split_reads_into_transactions(long_fork_group_keys(used_key_groups(transactions))),
+    closing=lambda transactions: split_reads_into_transactions(
+        list_keys_in_long_fork_groups(list_key_groups_used(transactions))
+    ),
 )
 
 MULTI = replace(
@@ -168,6 +170,6 @@ MULTI = replace(
     ),
     make=GroupGenerator,
     closing=lambda transactions: [
-        build_read_micro_ops(keys_of_two_key_group(group)) for group in used_key_groups(transactions)
+        build_read_micro_ops(get_key_pair_for_group(group)) for group in list_key_groups_used(transactions)
     ],
 )

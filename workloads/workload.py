@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.checker import Model, make_model
-from splitbrain.checker.user_models import is_file_reference, load_model
+from splitbrain.checker.user_models import is_model_file_path, load_model
 from splitbrain.workloads.generator import Generator, Op
 
 
@@ -51,7 +51,7 @@ class Workload(msgspec.Struct, frozen=True):
 
     def judge(self) -> Model:
         """Creates the model that checks this workload's history."""
-        if is_file_reference(self.model):
+        if is_model_file_path(self.model):
             return load_model(self.model)
         return make_model(self.model, **self.options)
 

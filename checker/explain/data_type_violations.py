@@ -12,15 +12,15 @@ from ..fast import queues, stacks
 from ..history import FAIL, OK, Op, freeze
 from ..models.base import Model
 from ..models.counters import Counter
-from ..models.locks import FencingLock, Mutex, OwnerLock, lock_holder
+from ..models.locks import FencingLock, Mutex, OwnerLock, get_lock_client_id
 from ..models.queues import ElementContainer, Queue
 from ..models.sets import GrowOnlySet, get_elements_returned_by_read
 from ..models.unique_ids_and_echo import UniqueIds
-from ..search.problem_encoding import Problem
+from ..search.encode_operations_as_integers import Problem
 from ..verdict import Invalid
 from . import rules, text_formatting
-from .diagnosis import Diagnosis
 from .list_violations import diagnose_missing_elements
+from .violation_diagnosis import Diagnosis
 
 _MAX_LOCK_OPS = 12
 """A diagnosis of a lock names at most this many operations of each kind."""
@@ -86,7 +86,7 @@ def _diagnose_queue_or_stack(
         # A timed-out removal may have removed the element, so the message must not claim that it was never removed.
         return None
 
-    contents = text_formatting.join_first_few(
+    contents = text_formatting.join_and_truncate_list(
         [_describe_element_presence(op, takes.get(freeze(op.value))) for op in puts]
     )
     empty_take = next((op for op in evidence if model.is_empty_response(op)), None)
@@ -316,7 +316,7 @@ def _diagnose_owned_lock(model: OwnerLock | FencingLock, impossible: Op, prefix:
     def owner_of(op: Op) -> Hashable:
         if isinstance(model, FencingLock):
             return op.process
-        return lock_holder(op)
+        return get_lock_client_id(op)
 
     owner = owner_of(impossible)
     owner_ops = [op for op in prefix if owner_of(op) == owner]

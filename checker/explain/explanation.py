@@ -2,9 +2,9 @@
 
 The work is done in these steps:
 
-1. `worst_violation.py` finds the worst violation in each invalid object.
-2. `first_failure.py` finds the first impossible event. For large registers, `large_register_failure.py` does that.
-3. `possible_states.py` finds the states that the impossible operation could have observed.
+1. `classify_worst_violation.py` finds the worst violation in each invalid object.
+2. `first_failure.py` finds the first impossible event. For large registers, `locate_register_violation.py` does that.
+3. `find_observable_states.py` finds the states that the impossible operation could have observed.
 4. `register_violations.py`, `list_violations.py`, `data_type_violations.py` and `update_result_violations.py` look for
    a reason that needs no search.
 5. `minimal_counterexample.py` finds a minimal core.
@@ -21,15 +21,15 @@ from collections.abc import Hashable, Mapping, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from .. import algorithms
+from .. import choose_linearizability_algorithm
 from ..budget import Budget, BudgetMeter, OutOfBudgetError
 from ..history import FAIL, OK, Op
 from ..models.base import Model, State
 from ..models.lists import AppendList
 from ..models.queues import ElementContainer
 from ..models.registers import Register
-from ..models.result_checking_model import ResultCheckingModel
 from ..models.sets import GrowOnlySet
+from ..models.update_result_checker import ResultCheckingModel
 from ..models.versioned_key_value import Versioned
 from ..sessions import guarantees
 from ..verdict import UNKNOWN, Valid, Verdict
@@ -44,17 +44,17 @@ from . import (
     type_mismatch,
     update_result_violations,
 )
-from .diagnosis import Diagnosis
-from .first_failure import FirstFailure, build_failure_at_position, find_first_failure
+from .classify_worst_violation import WorstViolation, find_worst_violation
+from .find_observable_states import find_possible_states
+from .first_failure import FirstFailure, build_first_failure_record, find_first_failure
 from .minimal_counterexample import MinimalCore
 from .model_cache import make_caching_model
-from .possible_states import find_possible_states
-from .value_lifetimes import collect_value_lifetimes
+from .register_value_lifetimes import collect_value_lifetimes
+from .violation_diagnosis import Diagnosis
 from .violation_message import FailureAnalysis, compose_violation_message, find_original_operations
-from .worst_violation import WorstViolation, find_worst_violation
 
 if TYPE_CHECKING:
-    from .large_register_failure import EncodedFailure
+    from .locate_register_violation import EncodedFailure
 
 _MAX_LOCATED_OBJECTS = 16
 """The earliest violation is looked for in at most this many invalid objects."""
@@ -169,14 +169,14 @@ def _explain_worst_object(
     verdict.key = key
     verdict.first_impossible = location.impossible.as_dict()
     # This provisional explanation remains if the budget runs out in the following steps.
-    headline = response_formatting.format_explanation_opening(model, location.impossible)
+    headline = response_formatting.format_explanation_first_clause(model, location.impossible)
     verdict.explanation = f"{headline}, but no order of the operations explains that."
 
     if location.encoded_failure is not None:
         _explain_from_window(verdict, model, key, location.encoded_failure, ops_by_key, meter)
     else:
         ops_by_key[key] = list(ops_by_key[key])
-        failure = location.failure or build_failure_at_position(model, key, location.operations, location.end, meter)
+        failure = location.failure or build_first_failure_record(model, key, location.operations, location.end, meter)
         _explain_from_all_operations(verdict, model, failure, ops_by_key, meter)
 
     if len(invalid) > 1:
@@ -210,10 +210,10 @@ class _FailureLocation(NamedTuple):
 def _locate_failure(model: Model, key: Hashable, violation: WorstViolation, meter: BudgetMeter) -> _FailureLocation:
     if _should_use_arrays(model, violation.operations):
         from . import (
-            large_register_failure,  # The import is late because this module imports numba, which takes a second.
+            locate_register_violation,  # The import is late because this module imports numba, which takes a second.
         )
 
-        encoded_failure = large_register_failure.locate_first_non_linearizable_event(
+        encoded_failure = locate_register_violation.locate_first_non_linearizable_event(
             model, violation.operations, violation.evidence, meter
         )
         if encoded_failure is not None:
@@ -225,7 +225,9 @@ def _locate_failure(model: Model, key: Hashable, violation: WorstViolation, mete
 
 def _should_use_arrays(model: Model, operations: Sequence[Op]) -> bool:
     """Checks whether the object is a register that is large enough for the compiled code to pay off."""
-    return len(operations) >= algorithms.MIN_OPS_FOR_COMPILED_SEARCH and isinstance(model, Register)
+    return len(operations) >= choose_linearizability_algorithm.MIN_OPS_FOR_COMPILED_SEARCH and isinstance(
+        model, Register
+    )
 
 
 def _explain_from_window(
@@ -234,19 +236,21 @@ def _explain_from_window(
     """Explains the violation in a large register using only the operations near the first one that cannot be
     linearized.
     """
-    from . import large_register_failure  # The import is late because this module imports numba, which takes a second.
+    from . import (
+        locate_register_violation,  # The import is late because this module imports numba, which takes a second.
+    )
 
     last_ops, state = failure.last_linearized(_MAX_REPORTED_OPS)
     _store_linearizable_prefix(verdict, model, failure.prefix_length, last_ops, last_ops, state)
 
-    window = large_register_failure.extract_operations_around_failure(failure, key)
+    window = locate_register_violation.extract_operations_around_failure(failure, key)
     lifetimes = collect_value_lifetimes(model, window.prefix)
-    sources = large_register_failure.find_late_or_failed_writers(failure, ops_by_key[key])
+    sources = locate_register_violation.find_late_or_failed_writes_of_read_value(failure, ops_by_key[key])
     diagnosis = register_violations.diagnose_register_violation(failure.impossible, lifetimes, sources) or Diagnosis(
         None, []
     )
     core = _core_from_diagnosis(model, window, diagnosis, meter)
-    possible = large_register_failure.find_possible_states_at_failure(failure, window, meter)
+    possible = locate_register_violation.find_possible_states_at_failure(failure, window, meter)
     core = core or minimal_counterexample.search_for_minimal_counterexample(model, window, meter)
 
     in_window = {op.invoked for op in window.relevant}
@@ -279,7 +283,7 @@ def _explain_from_all_operations(
         verdict, model, failure, FailureAnalysis(possible, diagnosis, core, all_ops), ops_by_key, meter
     )
 
-    if core is None and minimal_counterexample.brute_force_finds_order(model, all_ops):
+    if core is None and minimal_counterexample.has_linearization_by_brute_force(model, all_ops):
         verdict.explanation = _DISAGREEMENT
         verdict.warnings = [*verdict.warnings, _DISAGREEMENT]
     elif not failure.is_certain:
@@ -304,7 +308,7 @@ def _core_from_diagnosis(
 ) -> MinimalCore | None:
     if not diagnosis.core:
         return None
-    return minimal_counterexample.shrink_suspects_to_counterexample(
+    return minimal_counterexample.shrink_to_minimal_counterexample(
         model, failure, diagnosis.core, meter, from_any_state=diagnosis.from_any_state
     )
 
@@ -313,10 +317,10 @@ def _core_from_evidence(model: Model, failure: FirstFailure, meter: BudgetMeter)
     # Finding the write of each value requires `Model.effect` to describe every operation.
     if not failure.evidence or any(model.effect(op) is None for op in failure.prefix):
         return None
-    candidates = minimal_counterexample.add_writers_of_required_values(model, failure, failure.evidence)
+    candidates = minimal_counterexample.add_source_writes_to_evidence(model, failure, failure.evidence)
     if len(candidates) > _MAX_EVIDENCE_OPS:
         return None
-    return minimal_counterexample.shrink_suspects_to_counterexample(model, failure, candidates, meter)
+    return minimal_counterexample.shrink_to_minimal_counterexample(model, failure, candidates, meter)
 
 
 def _store_analysis_in_verdict(

@@ -16,11 +16,11 @@ from typing import NamedTuple
 
 import msgspec
 
-from .. import algorithms
+from .. import choose_linearizability_algorithm
 from ..budget import BudgetMeter
 from ..history import FAIL, INFO, Op
 from ..models.base import Model
-from ..search.problem_encoding import can_affect_verdict
+from ..search.encode_operations_as_integers import can_affect_verdict
 from ..verdict import Invalid, Outcome, Valid
 
 _MAX_STEPS_BACK = 3
@@ -92,16 +92,20 @@ def find_first_failure(
 
     def refute_prefix(end: int) -> int | None:
         nonlocal outcome_before, latest_evidence
-        outcome = algorithms.check_object_linearizability(model, truncate_history_at(model, relevant, end), meter)
+        outcome = choose_linearizability_algorithm.check_object_linearizability(
+            model, truncate_history_at(model, relevant, end), meter
+        )
         if isinstance(outcome, Invalid):
             latest_evidence = outcome.evidence
-            return last_return_position(latest_evidence)
+            return find_last_return_position(latest_evidence)
         outcome_before = outcome
         return None
 
-    end = returns[bisect_first_non_linearizable_return(returns, last_return_position(latest_evidence), refute_prefix)]
+    end = returns[
+        bisect_first_non_linearizable_return(returns, find_last_return_position(latest_evidence), refute_prefix)
+    ]
     if outcome_before is None:
-        outcome_before = algorithms.check_object_linearizability(
+        outcome_before = choose_linearizability_algorithm.check_object_linearizability(
             model, truncate_history_at(model, relevant, end - 1), meter
         )
     return _build_failure(model, key, relevant, end, latest_evidence, outcome_before)
@@ -141,12 +145,12 @@ def bisect_first_non_linearizable_return(
     return high
 
 
-def build_failure_at_position(
+def build_first_failure_record(
     model: Model, key: Hashable, operations: Sequence[Op], end_position: int, meter: BudgetMeter
 ) -> FirstFailure:
     """Builds the `FirstFailure` of a history that is known to become non-linearizable at `end_position`."""
     relevant = [op for op in operations if can_affect_verdict(model, op)]
-    outcome_before = algorithms.check_object_linearizability(
+    outcome_before = choose_linearizability_algorithm.check_object_linearizability(
         model, truncate_history_at(model, relevant, end_position - 1), meter
     )
     return _build_failure(model, key, relevant, end_position, (), outcome_before)
@@ -164,6 +168,6 @@ def _build_failure(
     return FirstFailure(key, relevant, impossible, prefix, tuple(evidence), outcome_before)
 
 
-def last_return_position(operations: Sequence[Op]) -> int:
+def find_last_return_position(operations: Sequence[Op]) -> int:
     """Returns the position of the last return among the operations, or -1 if none of them returned."""
     return max((op.returned for op in operations if op.returned is not None), default=-1)

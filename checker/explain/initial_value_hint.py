@@ -10,27 +10,27 @@ import shlex
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from typing import Any
 
-from .. import algorithms
+from .. import choose_linearizability_algorithm
 from ..budget import BudgetMeter, OutOfBudgetError
 from ..history import FAIL, OK, Op, freeze
 from ..models.base import NOTHING, Model, State, format_frozen_value
 from ..models.counters import Counter
 from ..models.lists import AppendList
-from ..models.locks import Mutex, OwnerLock, lock_holder
+from ..models.locks import Mutex, OwnerLock, get_lock_client_id
 from ..models.queues import ElementContainer
 from ..models.registers import Register
-from ..models.result_checking_model import ResultCheckingModel
 from ..models.sets import ElementSet, GrowOnlySet, get_elements_returned_by_read
 from ..models.string_key_value import KeyValueStrings
 from ..models.unknown_initial_value import UnknownInitModel
+from ..models.update_result_checker import ResultCheckingModel
 from ..models.update_result_meanings import NewValue, OldValue
-from ..models.user_model_guard import is_builtin_model
+from ..models.user_model_validation import is_builtin_model
 from ..models.versioned_key_value import Versioned
 from ..value_interning import thaw
 from ..verdict import Valid
 from . import text_formatting
 from .first_failure import FirstFailure
-from .value_lifetimes import get_produced_state
+from .register_value_lifetimes import get_produced_state
 
 _MAX_OBJECTS = 16
 """If more objects are invalid, only this many of the smallest are checked with the other initial value."""
@@ -108,7 +108,9 @@ def _make_model_with_unknown_initial_value(
 def _are_all_objects_valid(model: Model, objects: Sequence[Sequence[Op]], meter: BudgetMeter) -> bool:
     try:
         return all(
-            isinstance(algorithms.check_object_linearizability(model, ops, meter, witness=False), Valid)
+            isinstance(
+                choose_linearizability_algorithm.check_object_linearizability(model, ops, meter, witness=False), Valid
+            )
             for ops in objects
         )
     except OutOfBudgetError:
@@ -127,7 +129,7 @@ def _guess_initial_values(model: Model, failure: FirstFailure, invalid: _OpsByKe
     elif isinstance(model, Mutex):
         yield "held"
     elif isinstance(model, OwnerLock) and impossible.f == "release":
-        yield lock_holder(impossible)
+        yield get_lock_client_id(impossible)
     elif isinstance(model, ElementSet):
         # Each invalid object is one element of the set. Guess that these elements were present from the start.
         yield [thaw(element) for element in model.init] + [operations[0].value for operations in invalid.values()]

@@ -14,7 +14,7 @@ from ..history import FAIL, OK, Op, freeze
 from ..models.base import Model
 from ..models.sets import get_elements_returned_by_read
 from . import rules, text_formatting
-from .diagnosis import Diagnosis, sort_and_deduplicate_operations
+from .violation_diagnosis import Diagnosis, sort_and_deduplicate_operations
 
 _Elements = tuple[Hashable, ...]
 _Appends = dict[Hashable, list[Op]]
@@ -140,7 +140,9 @@ def _diagnose_conflicting_read(
         if len(other_elements) > len(elements) and other.returned is not None and other.returned < impossible.invoked:
             missing = other_elements[len(elements) :]
             core = _include_appends_of_elements([other, impossible], appends, missing[:1])
-            names = text_formatting.join_first_few([text_formatting.format_value(element) for element in missing])
+            names = text_formatting.join_and_truncate_list(
+                [text_formatting.format_value(element) for element in missing]
+            )
             reason = f"it lacks {names}, which {other_read} had seen before this read began"
             return Diagnosis(reason, core, rule=rules.STALE)
     return None

@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from .. import algorithms
+from .. import choose_linearizability_algorithm
 from ..budget import Budget, BudgetMeter, OutOfBudgetError
 from ..history import FAIL, OK, Op
 from ..models.base import NOTHING, Model, State
@@ -33,7 +33,7 @@ from ..models.registers import Register
 from . import list_violations
 from .brute_force_search import is_linearizable_by_brute_force
 from .first_failure import FirstFailure, make_op_indeterminate
-from .value_lifetimes import collect_value_lifetimes, get_produced_state
+from .register_value_lifetimes import collect_value_lifetimes, get_produced_state
 
 _STEPS_PER_TRIAL = 2_000
 """The budget for checking one candidate. If that leaves it undecided, the operations in question stay in the core."""
@@ -69,14 +69,14 @@ def copy_model_with_initial_state(model: Model, state: State) -> Model:
     return other
 
 
-def list_relevant_initial_states(model: Model, operations: Sequence[Op]) -> list[State]:
+def list_initial_states_to_try(model: Model, operations: Sequence[Op]) -> list[State]:
     """Returns the initial states worth trying: each state that an operation requires, plus a dummy for all others."""
     effects = (model.effect(op) for op in operations)
     required = (effect.requires for effect in effects if effect is not None and effect.requires is not NOTHING)
     return [*dict.fromkeys(required), _OTHER_STATE]
 
 
-def shrink_suspects_to_counterexample(
+def shrink_to_minimal_counterexample(
     model: Model, failure: FirstFailure, candidates: Sequence[Op], meter: BudgetMeter, *, from_any_state: bool = False
 ) -> MinimalCore | None:
     """Shrinks `candidates` to a minimal counterexample. Returns None unless they are non-linearizable on their own.
@@ -104,7 +104,7 @@ def shrink_suspects_to_counterexample(
     )
 
 
-def add_writers_of_required_values(model: Model, failure: FirstFailure, evidence: Sequence[Op]) -> list[Op]:
+def add_source_writes_to_evidence(model: Model, failure: FirstFailure, evidence: Sequence[Op]) -> list[Op]:
     """Returns the operations in `evidence`, plus the writes of the values that they read, transitively.
 
     A checking algorithm may leave these writes out of its evidence, but a counterexample must be self-contained.
@@ -145,13 +145,13 @@ def _verify_core_by_brute_force(model: Model, core: MinimalCore) -> MinimalCore 
     """Double-checks a counterexample. Returns it, or None if a brute-force search finds a linearization of it."""
     start_states = [model.init]
     if core.from_any_state:
-        start_states = list_relevant_initial_states(model, core.operations)
+        start_states = list_initial_states_to_try(model, core.operations)
     if any(_has_order_within_budget(model, core.operations, state) for state in start_states):
         return None
     return core
 
 
-def brute_force_finds_order(model: Model, operations: Sequence[Op]) -> bool:
+def has_linearization_by_brute_force(model: Model, operations: Sequence[Op]) -> bool:
     """Cross-checks an "invalid" verdict. True means that the algorithm which gave that verdict has a bug."""
     return len(operations) <= _MAX_BRUTE_FORCE_OPS and _has_order_within_budget(model, operations, model.init)
 
@@ -166,12 +166,12 @@ def _has_order_within_budget(model: Model, operations: Sequence[Op], init: State
 def _make_invalidity_check(model: Model, meter: BudgetMeter, *, from_any_state: bool) -> _IsInvalid:
     def is_invalid_for(start_model: Model, operations: Sequence[Op]) -> bool:
         trial_meter = BudgetMeter(Budget(steps=_STEPS_PER_TRIAL, seconds=None, bytes=meter.budget.bytes))
-        return algorithms.can_prove_invalid(start_model, operations, trial_meter)
+        return choose_linearizability_algorithm.can_prove_invalid(start_model, operations, trial_meter)
 
     def is_invalid(operations: Sequence[Op]) -> bool:
         if not from_any_state:
             return is_invalid_for(model, operations)
-        states = list_relevant_initial_states(model, operations)
+        states = list_initial_states_to_try(model, operations)
         return all(is_invalid_for(copy_model_with_initial_state(model, state), operations) for state in states)
 
     return is_invalid

@@ -9,7 +9,7 @@ from typing import Any
 from ..budget import BudgetMeter
 from ..history import Op
 from ..models.base import Model, State
-from ..models.user_model_guard import strip_undeclared_fields
+from ..models.user_model_validation import strip_undeclared_fields
 
 
 def make_caching_model(model: Model, meter: BudgetMeter) -> Model:

@@ -15,8 +15,8 @@ from typing import NamedTuple
 from ..history import FAIL, Op, freeze
 from ..models.base import NOTHING, Model, State
 from . import rules, text_formatting
-from .diagnosis import Diagnosis, sort_and_deduplicate_operations
-from .value_lifetimes import BEFORE_ALL, NEVER, ValueLifetime, ValueLifetimes, collect_value_lifetimes
+from .register_value_lifetimes import BEFORE_ALL, NEVER, ValueLifetime, ValueLifetimes, collect_value_lifetimes
+from .violation_diagnosis import Diagnosis, sort_and_deduplicate_operations
 
 _READS = {"read", "get"}
 

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from ..history import FAIL, OK, Op
 from ..models.base import Model
-from ..models.result_checking_model import ResultCheckingModel
-from ..models.user_model_guard import is_builtin_model
+from ..models.update_result_checker import ResultCheckingModel
+from ..models.user_model_validation import is_builtin_model
 from ..models.version_field_parsing import READS, WRITES, CallOutcome, ConditionKind
 from ..models.versioned_key_value import Versioned
 from ..value_interning import thaw
 from . import text_formatting
 
 
-def format_explanation_opening(model: Model, op: Op) -> str:
+def format_explanation_first_clause(model: Model, op: Op) -> str:
     """Returns the start of an explanation, such as "Add 1 by process 2 of key x returned 5 at event 7"."""
     response = _describe_response(model, op)
     if response is None:

@@ -134,7 +134,7 @@ def format_repeat_count(count: int) -> str:
     return f"{count} times"
 
 
-def join_alternatives(texts: Sequence[str], limit: int = 8) -> str:
+def join_with_commas_and_or(texts: Sequence[str], limit: int = 8) -> str:
     """Joins texts as in "2, 3 or 4". Those beyond `limit` are only counted."""
     if len(texts) > limit:
         return ", ".join(texts[:limit]) + f" or one of {len(texts) - limit} more"
@@ -143,7 +143,7 @@ def join_alternatives(texts: Sequence[str], limit: int = 8) -> str:
     return ", ".join(texts[:-1]) + f" or {texts[-1]}"
 
 
-def join_first_few(texts: Sequence[str]) -> str:
+def join_and_truncate_list(texts: Sequence[str]) -> str:
     """Joins texts as in "1, 2, 3 and 5 more"."""
     listed = ", ".join(texts[:_MAX_LISTED])
     if len(texts) > _MAX_LISTED:

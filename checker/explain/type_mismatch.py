@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from .. import algorithms
+from .. import choose_linearizability_algorithm
 from ..budget import BudgetMeter
 from ..history import Op
 from ..models.base import Model
@@ -42,7 +42,7 @@ def describe_type_mismatch(model: Model, impossible_op: Op, all_ops: Sequence[Op
     )
     converted = [_parse_integers_in_operation(op) for op in all_ops]
     if model.init == _parse_integers(model.init) and isinstance(
-        algorithms.check_object_linearizability(model, converted, meter), Valid
+        choose_linearizability_algorithm.check_object_linearizability(model, converted, meter), Valid
     ):
         return f"{text}. If they were, this object would be linearizable: the type mismatch is its only problem"
     return text

@@ -6,11 +6,11 @@ from collections.abc import Sequence
 
 from ..history import FAIL, OK, Op
 from ..models.counters import Counter
-from ..models.result_checking_model import ResultCheckingModel
+from ..models.update_result_checker import ResultCheckingModel
 from ..models.version_field_parsing import DELETES, READS, WRITES
 from ..models.versioned_key_value import Versioned
 from . import response_formatting, rules, text_formatting
-from .diagnosis import Diagnosis
+from .violation_diagnosis import Diagnosis
 
 
 def diagnose_update_result(

@@ -10,11 +10,11 @@ from ..models.base import NOTHING, Model
 from ..models.lists import AppendList
 from ..models.locks import FencingLock, Mutex, OwnerLock
 from ..models.registers import Register
-from ..models.result_checking_model import ResultCheckingModel
+from ..models.update_result_checker import ResultCheckingModel
 from . import response_formatting, rules, text_formatting
-from .diagnosis import Diagnosis
+from .find_observable_states import PossibleStates
 from .minimal_counterexample import MinimalCore
-from .possible_states import PossibleStates
+from .violation_diagnosis import Diagnosis
 
 _MAX_INDETERMINATE_STATES = 4
 """If more states than this come only from indeterminate updates, the message counts them instead of listing them."""
@@ -42,7 +42,7 @@ def compose_violation_message(model: Model, impossible_op: Op, analysis: Failure
     """Returns one or two sentences that explain why the operation is impossible."""
     possible = analysis.possible
     reason = analysis.diagnosis.reason
-    headline = response_formatting.format_explanation_opening(model, impossible_op)
+    headline = response_formatting.format_explanation_first_clause(model, impossible_op)
     anomaly = rules.NAMED.get(analysis.diagnosis.rule)
     if anomaly and reason:
         if not isinstance(model, Register) or not possible.states or _could_observe(model, possible, impossible_op):
@@ -96,7 +96,7 @@ def _describe_states(model: Model, possible: PossibleStates) -> str:
     definite_count = len(texts) - possible.indeterminate_count
     if possible.indeterminate_count > _MAX_INDETERMINATE_STATES and definite_count:
         texts[definite_count:] = [f"what one of {possible.indeterminate_count} indeterminate updates would leave"]
-    return text_formatting.join_alternatives(texts)
+    return text_formatting.join_with_commas_and_or(texts)
 
 
 def _describe_core(model: Model, analysis: FailureAnalysis) -> str:

@@ -13,8 +13,8 @@ returned before an operation of an earlier level was invoked, which one pass dec
 so far. The algorithm is exact if each element that is read was inserted only once.
 
 An info update whose element was read has taken effect, and it has no return that constrains its position. An info
-update whose element was never read is dropped (reduction 5 in `search/problem_encoding.py`). Every read after it would
-contain the element, so it can only come after all reads, where it can as well be left out.
+update whose element was never read is dropped (reduction 5 in `search/encode_operations_as_integers.py`). Every read
+after it would contain the element, so it can only come after all reads, where it can as well be left out.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from collections.abc import Hashable
 from ..history import freeze
 from ..models.lists import AppendList
 from ..models.sets import GrowOnlySet, get_elements_returned_by_read
-from ..search.problem_encoding import NEVER, Problem
+from ..search.encode_operations_as_integers import NEVER, Problem
 from ..verdict import GaveUp, Invalid, Outcome, Valid
 
 _Content = tuple[Hashable, ...]

@@ -12,7 +12,7 @@ adds of each amount that have been used. At the return of x, it is enough to try
 end in x (just-in-time linearization, Lowe 2017). Adds commute, so adds that come directly before an add x, with no read
 in between, can as well come after it. Each sequence therefore consists of steps of the form "some adds that bring the
 sum to the result of an open read, and then that read", followed by x. The sweep also uses these reductions, which are
-numbered as in `search/problem_encoding.py`:
+numbered as in `search/encode_operations_as_integers.py`:
 
 - A read is linearized as soon as it is legal (reduction 1).
 - Adds of the same amount are used in the order of their returns, and info adds last (reductions 2 and 4).
@@ -38,10 +38,10 @@ from typing import NamedTuple
 
 from ..budget import BudgetMeter
 from ..models.counters import Counter
-from ..models.result_checking_model import ResultCheckingModel
+from ..models.update_result_checker import ResultCheckingModel
 from ..models.update_result_meanings import NewValue
-from ..search.frontier_sweep import CONFIGURATION_BYTES, Trail, reconstruct_linearization
-from ..search.problem_encoding import NEVER, Problem
+from ..search.breadth_first_search import CONFIGURATION_BYTES, Trail, reconstruct_linearization
+from ..search.encode_operations_as_integers import NEVER, Problem
 from ..verdict import GaveUp, Invalid, Outcome, Valid
 
 _NARROW_WIDTH = 24

@@ -17,7 +17,7 @@ import msgspec
 
 from ..history import INFO, freeze
 from ..models.queues import ElementContainer
-from ..search.problem_encoding import NEVER, Problem
+from ..search.encode_operations_as_integers import NEVER, Problem
 from ..verdict import GaveUp, Invalid
 
 END_OF_HISTORY = NEVER - 1
@@ -58,7 +58,7 @@ class Matching(msgspec.Struct):
         )
 
 
-def list_insert_and_remove_op_indices(elements: Iterable[Element]) -> list[int]:
+def list_operation_indices_of_elements(elements: Iterable[Element]) -> list[int]:
     """Returns the indices of the operations that inserted or removed these elements."""
     indices = []
     for element in elements:
@@ -159,7 +159,7 @@ def find_times_for_empty_removals(problem: Problem, matching: Matching) -> dict[
         gap = spans.first_free_gap(invoked, returned)
         if gap is None:
             covering_elements = find_elements_covering_interval(matching.elements, invoked, returned)
-            return Invalid(problem.operations_at([*list_insert_and_remove_op_indices(covering_elements), take]))
+            return Invalid(problem.operations_at([*list_operation_indices_of_elements(covering_elements), take]))
         gaps[take] = gap
     return gaps
 

@@ -22,8 +22,8 @@ from itertools import pairwise
 import msgspec
 
 from ..history import freeze
-from ..models.locks import FencingLock, OwnerLock, ReentrantLock, lock_holder
-from ..search.problem_encoding import NEVER, Problem
+from ..models.locks import FencingLock, OwnerLock, ReentrantLock, get_lock_client_id
+from ..search.encode_operations_as_integers import NEVER, Problem
 from ..verdict import GaveUp, Invalid, Outcome, Valid
 
 
@@ -57,7 +57,7 @@ def check_lock_history(problem: Problem) -> Outcome:
         if isinstance(model, FencingLock):
             ops_by_holder.setdefault(op.process, []).append(index)
         else:
-            ops_by_holder.setdefault(lock_holder(op), []).append(index)
+            ops_by_holder.setdefault(get_lock_client_id(op), []).append(index)
     sections: list[_CriticalSection] = []
     for holder_ops in ops_by_holder.values():
         holder_sections = _split_into_critical_sections(problem, holder_ops, reentrant=isinstance(model, ReentrantLock))

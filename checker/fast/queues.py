@@ -10,11 +10,11 @@ interval is covered by spans. See Henzinger, Sezgin & Vafeiadis 2013 ("Aspect-or
 also constructs a linearization if none of these violations occurs.
 
 *Ordering the elements.* Element a must precede element b if a's enqueue ends before b's enqueue starts, or if a's
-dequeue ends before b's dequeue starts. The intervals are narrowed as in `insert_remove_matching.Element`, and an element
-that is never dequeued counts as dequeued after the end of the history. If these two relations contradict each other for
-no pair, then some remaining element can always be next. Let a be the remaining element whose enqueue ends first, and b
-the one whose dequeue ends first. If neither can be next, then b's dequeue ends before a's starts, and a's enqueue ends
-before b's starts, which is a contradicting pair.
+dequeue ends before b's dequeue starts. The intervals are narrowed as in `insert_remove_matching.Element`, and an
+element that is never dequeued counts as dequeued after the end of the history. If these two relations contradict each
+other for no pair, then some remaining element can always be next. Let a be the remaining element whose enqueue ends
+first, and b the one whose dequeue ends first. If neither can be next, then b's dequeue ends before a's starts, and a's
+enqueue ends before b's starts, which is a contradicting pair.
 
 *Constructing the linearization.* Linearize each enqueue at the latest start of any enqueue up to it in this order.
 Linearize each dequeue in the same way, but not before its enqueue. Each point lies in its operation's interval, because
@@ -39,14 +39,14 @@ from bisect import bisect_left, bisect_right
 from itertools import accumulate
 
 from ..models.queues import Queue, UnorderedQueue
-from ..search.problem_encoding import NEVER, Problem
+from ..search.encode_operations_as_integers import NEVER, Problem
 from ..verdict import GaveUp, Invalid, Outcome, Valid
 from .insert_remove_matching import (
     Element,
     Matching,
     assign_elements_to_indeterminate_removals,
     find_times_for_empty_removals,
-    list_insert_and_remove_op_indices,
+    list_operation_indices_of_elements,
     match_removals_with_insertions,
 )
 
@@ -119,7 +119,7 @@ def _linearize_queue_operations(problem: Problem, matching: Matching) -> Valid |
         put_point = take_point = segment_start
         order = _order_elements_fifo(segment)
         if isinstance(order, tuple):
-            return Invalid(problem.operations_at(list_insert_and_remove_op_indices(order)))
+            return Invalid(problem.operations_at(list_operation_indices_of_elements(order)))
         for element in order:
             rank += 1
             put_point = max(put_point, 2 * element.put_start)

@@ -42,7 +42,7 @@ from collections.abc import Sequence
 from itertools import accumulate, islice
 
 from ..models.queues import Stack
-from ..search.problem_encoding import Problem
+from ..search.encode_operations_as_integers import Problem
 from ..verdict import GaveUp, Invalid, Outcome, Valid
 from .insert_remove_matching import (
     Element,
@@ -50,7 +50,7 @@ from .insert_remove_matching import (
     assign_elements_to_indeterminate_removals,
     find_elements_covering_interval,
     find_times_for_empty_removals,
-    list_insert_and_remove_op_indices,
+    list_operation_indices_of_elements,
     match_removals_with_insertions,
     sort_elements_by_presence_start,
 )
@@ -114,7 +114,7 @@ def _linearize_stack_operations(problem: Problem, matching: Matching) -> Valid |
         return empty_take_gaps
     stack_ops = _order_elements_lifo(sort_elements_by_presence_start(matching.elements))
     if isinstance(stack_ops, tuple):
-        return Invalid(problem.operations_at(list_insert_and_remove_op_indices(stack_ops)))
+        return Invalid(problem.operations_at(list_operation_indices_of_elements(stack_ops)))
     return Valid(problem.operations_at(_build_witness(matching, stack_ops, empty_take_gaps)))
 
 

@@ -6,7 +6,7 @@ from collections.abc import Hashable
 
 from ..history import freeze
 from ..models.unique_ids_and_echo import UniqueIds
-from ..search.problem_encoding import Problem
+from ..search.encode_operations_as_integers import Problem
 from ..verdict import GaveUp, Invalid, Outcome, Valid
 
 

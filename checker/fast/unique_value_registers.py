@@ -32,9 +32,9 @@ from typing import NamedTuple
 
 import numpy as np
 
-from ..search.array_encoding import NONE, Int64Array, OrderFound, ProblemArrays, Refuted
-from ..search.problem_encoding import NEVER
-from ..transactions.jit import run_kernel
+from ..search.encode_operations_as_arrays import NONE, Int64Array, OrderFound, ProblemArrays, Refuted
+from ..search.encode_operations_as_integers import NEVER
+from ..transactions.jit import run_interpreted_or_compiled
 from ..transactions.numba_kernels import Column
 from ..verdict import GaveUp
 
@@ -212,7 +212,7 @@ def group_operations_by_cas_chain(arrays: ProblemArrays) -> Blocks | Refuted | G
     columns = [*value_columns, *block_columns, roots]
     blocks = Blocks(*columns)
     evidence = np.full(2, NONE, np.int64)
-    status = run_kernel(follow_cas_chains, arrays, blocks, arrays.initial_state, evidence)
+    status = run_interpreted_or_compiled(follow_cas_chains, arrays, blocks, arrays.initial_state, evidence)
     if status == _SEVERAL_PRODUCERS:
         return GaveUp("an observed value was written by several operations")
     if status == _INCONSISTENT:

@@ -10,8 +10,8 @@ from urllib.parse import quote
 import msgspec
 
 from ..history import RUN_FIELDS, History, HistoryError, Op
-from ..ignored_input import describe_ignored_input
 from ..models.base import format_frozen_value
+from ..report_ignored_input import describe_ignored_input
 from . import history_loader
 from .edn import to_edn
 from .history_loader import FORMATS, HistoryFileWriter
@@ -57,9 +57,11 @@ def convert(
     target is the source itself or is not a regular file, or if the target format cannot represent the history. Raises
     `OSError` if a file cannot be read or written.
     """
-    target_format = target_format or format_for_filename(target)
+    target_format = target_format or infer_format_from_filename(target)
     if target_format not in FORMATS or (write := FORMATS[target_format].write) is None:
-        raise HistoryError(f"can't write the format {target_format!r}, expected one of {', '.join(writable_formats())}")
+        raise HistoryError(
+            f"can't write the format {target_format!r}, expected one of {', '.join(list_writable_formats())}"
+        )
     source_format, history = history_loader.load_with_format(source, source_format, allow_torn_tail=allow_torn_tail)
 
     file_per_key = KEY_PLACEHOLDER in Path(target).name
@@ -100,7 +102,7 @@ def _write_atomically(histories: dict[str, History], write: HistoryFileWriter, s
     return losses
 
 
-def load_events_for_json(source: str | Path) -> list[dict[str, Any]]:
+def load_json_serializable_events(source: str | Path) -> list[dict[str, Any]]:
     """Returns the events of a history file. Values that JSON cannot represent, such as sets, become EDN strings."""
     return [
         {name: _make_json_compatible(value) for name, value in event.items()}
@@ -161,15 +163,15 @@ def _resolve_output_path(target: Path, source: str | Path) -> Path:
         raise HistoryError(f"the target {target} is a symlink loop") from None
 
 
-def writable_formats() -> list[str]:
+def list_writable_formats() -> list[str]:
     return [name for name, file_format in FORMATS.items() if file_format.write is not None]
 
 
-def format_for_filename(path: str | Path) -> str:
+def infer_format_from_filename(path: str | Path) -> str:
     """Returns the format with the longest suffix that matches the file name. Raises `HistoryError` if none matches."""
     formats_by_suffix = {file_format.suffix: name for name, file_format in FORMATS.items()}
     matching_suffixes = [suffix for suffix in formats_by_suffix if str(path).endswith(suffix)]
     if not matching_suffixes:
-        known = ", ".join(f"{FORMATS[name].suffix} ({name})" for name in writable_formats())
+        known = ", ".join(f"{FORMATS[name].suffix} ({name})" for name in list_writable_formats())
         raise HistoryError(f"the name {Path(path).name} has no known suffix: expected one of {known}, or --to")
     return formats_by_suffix[max(matching_suffixes, key=len)]

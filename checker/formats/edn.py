@@ -13,7 +13,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from .input_limits import ITEMS_PER_BUDGET_CHECK, check_reading_budget
+from .input_limits import ITEMS_PER_BUDGET_CHECK, raise_if_read_budget_exhausted
 
 _TOKEN = re.compile(
     r"""(?>[\s,]+|;[^\n]*)*+                    # whitespace, commas and comments
@@ -139,7 +139,7 @@ class _EdnParser:
                 raise EdnError(problem, self.current_line(), at_end=True)
             self._items_read += 1
             if self._items_read % ITEMS_PER_BUDGET_CHECK == 0:
-                check_reading_budget()
+                raise_if_read_budget_exhausted()
             if token == _DISCARD:
                 self.parse_next_form(token)
             else:

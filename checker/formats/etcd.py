@@ -13,7 +13,7 @@ from ..history import INFO, OK, History, HistoryError, Op
 from ..models.etcd import TXN_STEP_TYPES
 from ..value_interning import short_repr
 from . import jsonl
-from .byte_source import Source
+from .input_byte_reader import Source
 from .input_limits import iter_with_budget_checks
 from .reader_helpers import TruncatedInputError
 

@@ -28,9 +28,9 @@ from ..history_columns import (
     Columns,
     ColumnsBuilder,
 )
-from ..ignored_input import NEMESIS_EVENTS, IgnoredKind, IgnoredTally
+from ..report_ignored_input import NEMESIS_EVENTS, IgnoredKind, IgnoredTally
 from ..value_interning import NONE_CODE
-from .reader_helpers import flatten_keyed_transaction
+from .reader_helpers import unwrap_jepsen_independent_transaction
 
 _TYPE_CODES = {OK: OK_CODE, FAIL: FAIL_CODE, INFO: INFO_CODE}
 _COMPLETION_DEFAULTS = {
@@ -248,14 +248,14 @@ def _make_zero_column(length: int) -> array[int]:
 def _has_keyed_transactions(columns: Columns) -> bool:
     """Checks whether transactions are wrapped as [key transaction], as by `jepsen.independent`.
 
-    Only the first value that is a pair is tested. See `flatten_keyed_transaction`.
+    Only the first value that is a pair is tested. See `unwrap_jepsen_independent_transaction`.
     """
     first_items, _ = columns.values.element_codes()
     pair_codes = columns.value[first_items[columns.value] >= 0]
     if not len(pair_codes):
         return False
     pair = columns.values[int(pair_codes[0])]
-    return flatten_keyed_transaction(pair) is not pair
+    return unwrap_jepsen_independent_transaction(pair) is not pair
 
 
 def has_key_value_pairs(columns: Columns) -> bool:

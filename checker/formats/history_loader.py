@@ -18,24 +18,24 @@ import msgspec
 
 from ..budget import BudgetMeter
 from ..history import INFO, INVOKE, NEMESIS, OK, TYPES, History, HistoryError, Op, get_event_process
-from ..ignored_input import NEMESIS_EVENTS, IgnoredKind, IgnoredTally
+from ..report_ignored_input import NEMESIS_EVENTS, IgnoredKind, IgnoredTally
 from ..value_interning import TOO_DEEP, freeze
-from . import etcd, history_folders, jepsen, jsonl, limo_queue_logs, parquet, porcupine
-from .byte_source import Source
+from . import etcd, find_history_files, jepsen, jsonl, limo_log_format, parquet, porcupine
+from .apply_http_status_fields import set_outcomes_from_http_statuses
 from .fast_reader import FastPathError, has_key_value_pairs
-from .http_status_fields import apply_http_statuses
+from .input_byte_reader import Source
 from .input_limits import enforce_budget_while_reading, iter_with_budget_checks
 from .reader_helpers import (
     OTHER_LOG_LINE,
     NumberedEvents,
     TruncatedInputError,
-    flatten_keyed_transaction,
     is_transaction,
     is_two_element_list,
     pair_invocations_with_completions,
     strip_edn_keyword_colons,
+    unwrap_jepsen_independent_transaction,
 )
-from .tabular import column_names, csv_and_workbook_loader, rows_to_history, timestamps, workbooks
+from .tabular import csv_and_workbook_loader, infer_column_roles, rows_to_history, timestamps, workbooks
 from .tabular.cell_parsing import normalize_event_type
 
 _SURROGATE_ESCAPE = re.compile(r"\\u[dD][89a-fA-F]")
@@ -110,8 +110,8 @@ FORMATS: dict[str, Format] = {
     "limo": Format(
         "LiMo's logs of queues and stacks",
         ".hist",
-        write=limo_queue_logs.write_limo_log,
-        read_events=limo_queue_logs.read_limo_events,
+        write=limo_log_format.write_limo_log,
+        read_events=limo_log_format.read_limo_events,
     ),
     "etcd": Format("the operations of etcd's robustness tests, JSON", ".operations.json", read_history=etcd.load),
     "parquet": Format(
@@ -146,7 +146,7 @@ def load_with_format(
     path: str | Path, format_name: str | None = None, *, allow_torn_tail: bool = False
 ) -> tuple[str, History]:
     """Returns the name of the format and the history; see `load`."""
-    history_files = history_folders.list_history_files(Path(path))
+    history_files = find_history_files.list_history_files(Path(path))
     if len(history_files) > 1:  # Only etcd's tests spread a history over several files.
         format_name = "etcd"
         history = etcd.load(*map(Source, history_files))
@@ -159,7 +159,7 @@ def load_with_format(
             if history_files == [Path(path)]:
                 raise
             raise HistoryError(f"{history_files[0].name}: {error}") from None
-    history.ignored += history_folders.list_unread_files(Path(path), history_files)
+    history.ignored += find_history_files.list_unread_files(Path(path), history_files)
     return format_name, history
 
 
@@ -179,7 +179,7 @@ def read_history_from_source(
             history = _split_keys_from_operations(file_format.read_history(source))
         else:
             history = _read_event_format(source, file_format, allow_torn_tail=allow_torn_tail)
-        return apply_http_statuses(history)
+        return set_outcomes_from_http_statuses(history)
     except RecursionError:
         raise HistoryError(TOO_DEEP) from None
 
@@ -216,7 +216,7 @@ def detect_text_format(text: str) -> str:
         return "jsonl"
     if not first_line.startswith(("{", "[", "(")) and csv_and_workbook_loader.detect_separator(text):
         return "csv"
-    if limo_queue_logs.LOG_START.match(first_line):
+    if limo_log_format.LOG_START.match(first_line):
         return "limo"
     if jepsen.TXT_LINE_START.match(first_line):
         return "jepsen-txt"
@@ -241,9 +241,9 @@ def _read_event_format(source: Source, file_format: Format, *, allow_torn_tail: 
         with suppress(FastPathError, RecursionError):
             return _ensure_nanoseconds(file_format.read_fast(source), source)
     try:
-        return read_with_general_reader(source, file_format, allow_torn_tail=allow_torn_tail)
+        return read_history_slow_path(source, file_format, allow_torn_tail=allow_torn_tail)
     except timestamps.LateFractionError:
-        return read_with_general_reader(source, file_format, allow_torn_tail=allow_torn_tail, lookahead=None)
+        return read_history_slow_path(source, file_format, allow_torn_tail=allow_torn_tail, lookahead=None)
 
 
 def _detect_field_aliases(source: Source, file_format: Format) -> bool:
@@ -272,7 +272,7 @@ def _read_head_events(source: Source, file_format: Format) -> list[dict[str, Any
     return events
 
 
-def read_with_general_reader(
+def read_history_slow_path(
     source: Source,
     file_format: Format,
     *,
@@ -317,7 +317,7 @@ def _has_integer_update_result(event: Mapping[str, Any]) -> bool:
     """Returns whether the event is not a read and has an integer result field, as in `"result": 200`."""
     is_update = event.get("f") not in ("read", "get")
     return is_update and any(
-        type(value) is int and column_names.is_result_column_name(name) for name, value in event.items()
+        type(value) is int and infer_column_roles.is_result_column_name(name) for name, value in event.items()
     )
 
 
@@ -385,7 +385,7 @@ def _normalize_event(raw_event: Mapping[Any, Any]) -> dict[str, Any]:
         event["type"] = normalize_event_type(event["type"])
     rows_to_history.rename_aliased_fields(event)
     if "value" in event:
-        event["value"] = flatten_keyed_transaction(event["value"])
+        event["value"] = unwrap_jepsen_independent_transaction(event["value"])
     if event.get("type") == INVOKE:
         if "f" not in event and is_transaction(event.get("value")):
             event["f"] = "txn"  # Elle's histories omit the function, because they contain only transactions.

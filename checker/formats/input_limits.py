@@ -34,14 +34,14 @@ def enforce_budget_while_reading(meter: BudgetMeter | None) -> Iterator[None]:
         _METER.reset(token)
 
 
-def check_reading_budget() -> None:
+def raise_if_read_budget_exhausted() -> None:
     """Raises `OutOfBudgetError` if reading has used up its budget."""
     meter = _METER.get()
     if meter is not None:
         meter.check_limits()
 
 
-def require_memory_in_budget(size_bytes: int) -> None:
+def raise_if_over_memory_budget(size_bytes: int) -> None:
     """Raises `OutOfBudgetError` if a step that cannot be interrupted would exceed the memory budget."""
     meter = _METER.get()
     if meter is not None and meter.budget.bytes is not None and size_bytes > meter.budget.bytes:
@@ -55,7 +55,7 @@ def iter_with_budget_checks(items: Iterable[_Item]) -> Iterator[_Item]:
     """Yields the items and checks the budget after every `ITEMS_PER_BUDGET_CHECK` of them."""
     for count, item in enumerate(items, 1):
         if count % ITEMS_PER_BUDGET_CHECK == 0:
-            check_reading_budget()
+            raise_if_read_budget_exhausted()
         yield item
 
 

@@ -13,9 +13,9 @@ from ..history import FAIL, INFO, INVOKE, NEMESIS, OK, TYPES, History, HistoryEr
 from ..models.base import is_integer
 from ..models.registers import Register
 from ..value_interning import short_repr
-from .byte_source import Source
 from .edn import EdnError, parse_first_value, parse_top_level_values, quote_string, to_edn
 from .fast_reader import FastEvent, FastHistoryBuilder, FastPathError
+from .input_byte_reader import Source
 from .jsonl import convert_to_fast_reader_event, decode_json_lines_block
 from .reader_helpers import (
     OTHER_LOG_LINE,
@@ -28,8 +28,8 @@ from .reader_helpers import (
 )
 from .writer_helpers import (
     can_write_as_key_value_pairs,
+    convert_micro_op_names_for_output,
     describe_information_lost,
-    format_micro_operation_names,
     iter_events,
     remove_fail_and_info_events,
     renumber_processes,
@@ -188,7 +188,7 @@ def write_edn(history: History, file: BinaryIO) -> list[str]:
         time = event.pop("t", -1)
         event = {**field_order, "index": index, "time": time, **event}
         event["type"] = f":{event['type']}"
-        event["value"] = format_micro_operation_names(event["f"], event["value"], keywords=True)
+        event["value"] = convert_micro_op_names_for_output(event["f"], event["value"], keywords=True)
         if _KEYWORD_NAME.fullmatch(event["f"]):
             event["f"] = f":{event['f']}"
         if keys_as_pairs:
@@ -405,7 +405,7 @@ def _write_event_lines(history: History, file: BinaryIO, format_name: str, prefi
         f = event["f"]
         if not _KEYWORD_NAME.fullmatch(f):
             raise HistoryError(f"{format_name} can't hold the function {f!r}")
-        value = format_micro_operation_names(f, event.get("value"), keywords=True)
+        value = convert_micro_op_names_for_output(f, event.get("value"), keywords=True)
         if keys_as_pairs:
             value = [event["key"], value]
         file.write(f"{prefix}{event['process']}\t:{event['type']}\t:{f}\t{to_edn(value)}\n".encode())

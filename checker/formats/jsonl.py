@@ -12,12 +12,12 @@ from typing import Any, BinaryIO
 import msgspec
 
 from ..history import EVENT_FIELDS, History, HistoryError, extract_extra_fields
-from .byte_source import Source
 from .fast_reader import FastEvent, FastHistoryBuilder, FastPathError, FastRunEvent
+from .input_byte_reader import Source
 from .reader_helpers import NumberedEvents, TruncatedInputError, iter_numbered_lines, make_malformed_line_error
-from .tabular.column_names import is_result_column_name, is_time_column_name
+from .tabular.infer_column_roles import is_result_column_name, is_time_column_name
 from .tabular.rows_to_history import rename_aliased_fields
-from .writer_helpers import format_micro_operation_names, iter_events, require_json_representable
+from .writer_helpers import convert_micro_op_names_for_output, iter_events, require_json_representable
 
 _HIGH_PRECISION_NUMBER = re.compile(r"[1-9]\d{8,}\.\d{7}")
 """Matches a number that has more significant digits than a float can store."""
@@ -33,7 +33,10 @@ def read_events(text: str) -> NumberedEvents:
         if not line.strip():
             continue
         try:
-            yield number, _restore_precise_times(json.loads(line, parse_constant=keep_json_constant_as_string), line)
+            yield (
+                number,
+                _restore_precise_times(json.loads(line, parse_constant=convert_nan_or_infinity_to_string), line),
+            )
         except ValueError as error:
             message = f"expected one JSON object per line, this is {line[:40]!r} ({error})"
             raise make_malformed_line_error(message, number, is_last=is_last) from None
@@ -42,7 +45,7 @@ def read_events(text: str) -> NumberedEvents:
 def _restore_precise_times(event: Any, text: str) -> Any:
     """Re-parses times as `Decimal` if a float would round them, as with epoch seconds that have nine decimals."""
     if isinstance(event, dict) and _HIGH_PRECISION_NUMBER.search(text):
-        exact_event = json.loads(text, parse_float=Decimal, parse_constant=keep_json_constant_as_string)
+        exact_event = json.loads(text, parse_float=Decimal, parse_constant=convert_nan_or_infinity_to_string)
         event |= {
             name: value
             for name, value in exact_event.items()
@@ -51,7 +54,7 @@ def _restore_precise_times(event: Any, text: str) -> Any:
     return event
 
 
-def keep_json_constant_as_string(name: str) -> str:
+def convert_nan_or_infinity_to_string(name: str) -> str:
     """Turns NaN and the infinities into strings such as `##NaN`, because a float NaN would not equal itself."""
     return f"##{name}"
 
@@ -121,7 +124,7 @@ def write_json_lines(history: History, file: BinaryIO) -> list[str]:
 
 def read_json_array_events(text: str) -> NumberedEvents:
     """Yields the events in a JSON array or in multi-line objects. Raises `HistoryError` or `TruncatedInputError`."""
-    decoder = json.JSONDecoder(parse_constant=keep_json_constant_as_string)
+    decoder = json.JSONDecoder(parse_constant=convert_nan_or_infinity_to_string)
     is_array = _OBJECT_START.match(text) is None
     position = 0
     if is_array and "[" in text:
@@ -162,7 +165,7 @@ def write_json_array(history: History, file: BinaryIO) -> list[str]:
         require_json_representable(event)
         index = event.pop("i", number)
         time = event.pop("t", None)
-        value = format_micro_operation_names(event["f"], event.get("value"), keywords=False)
+        value = convert_micro_op_names_for_output(event["f"], event.get("value"), keywords=False)
         fields = {"index": index, "time": time, **event, "value": value}
         fields = {name: content for name, content in fields.items() if name == "value" or content is not None}
         file.write(prefix + encoder.encode(fields))

@@ -15,10 +15,10 @@ import numpy as np
 from ..history import EVENT_FIELDS, INFO, OK, TYPES, History, HistoryError, Op, split_completion_value
 from ..history_columns import EXTRA_FIELDS, NEVER, OPTIONAL_FIELDS
 from ..value_interning import freeze, thaw
-from .http_status_fields import apply_http_statuses
+from .apply_http_status_fields import set_outcomes_from_http_statuses
 from .input_limits import iter_with_budget_checks
 from .tabular.cell_parsing import normalize_cell
-from .tabular.column_names import is_header_row
+from .tabular.infer_column_roles import is_header_row
 from .tabular.rows_to_history import TableRow, read_history_from_table
 from .tabular.timestamps import is_never_returned_sentinel
 
@@ -61,7 +61,7 @@ def from_frame(frame: Any) -> History:
       so is one way to order the events: `invoked` and `returned` as distinct positions, or `invoke_time` and
       `return_time` as closed intervals. An operation without a return is indeterminate (`info`).
     - One row per event, as in the `history.parquet` of a run.
-    - Any other table whose column names `tabular.column_names` recognizes.
+    - Any other table whose column names `tabular.infer_column_roles` recognizes.
     """
     names = set(map(str, frame.columns))
     if names >= _EVENT_TABLE_COLUMNS:
@@ -69,7 +69,7 @@ def from_frame(frame: Any) -> History:
     if not {"invoked", "invoke_time"} & names and is_header_row(frame.columns):
         header = TableRow(0, list(frame.columns))
         rows = [TableRow(line, list(row.values())) for line, row in _iter_rows(frame)]
-        return apply_http_statuses(read_history_from_table([header, *rows], 0))
+        return set_outcomes_from_http_statuses(read_history_from_table([header, *rows], 0))
 
     has_positions = "invoked" in names
     if has_positions:

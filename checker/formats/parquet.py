@@ -12,11 +12,11 @@ import numpy as np
 
 from ..history import History, HistoryError
 from ..history_columns import NAMED_PROCESS_BASE, NEVER, OPTIONAL_FIELDS, UNKNOWN, Columns
-from ..ignored_input import Ignored, IgnoredKind
+from ..report_ignored_input import Ignored, IgnoredKind
 from ..value_interning import ValueTable
-from .byte_source import Source
 from .edn import parse_top_level_values, to_edn
-from .input_limits import require_memory_in_budget
+from .input_byte_reader import Source
+from .input_limits import raise_if_over_memory_budget
 from .pandas_frames import ALL_COLUMNS, INTEGER_COLUMNS, OUTCOMES, VALUE_COLUMNS, from_frame
 
 MAGIC = b"PAR1"
@@ -97,7 +97,7 @@ def load(source: Source) -> History:
     try:
         data = source.read_bytes()
         metadata = pq.read_metadata(io.BytesIO(data))
-        require_memory_in_budget(metadata.num_rows * metadata.num_columns * _BYTES_PER_CELL)
+        raise_if_over_memory_budget(metadata.num_rows * metadata.num_columns * _BYTES_PER_CELL)
         table = pq.read_table(io.BytesIO(data))
     except (pa.ArrowException, OSError) as error:
         raise HistoryError(f"not a Parquet file, or an incomplete one: {error}") from None

@@ -10,9 +10,9 @@ from typing import Any, BinaryIO
 import msgspec
 
 from ..history import FAIL, INFO, OK, History, HistoryError, Op
-from ..ignored_input import Ignored, IgnoredKind
+from ..report_ignored_input import Ignored, IgnoredKind
 from ..value_interning import freeze, thaw, truncate_text
-from .byte_source import Source
+from .input_byte_reader import Source
 from .input_limits import iter_with_budget_checks
 from .tabular.cell_parsing import is_failure_word
 from .writer_helpers import require_json_representable

@@ -8,7 +8,7 @@ from typing import Any, TypeAlias
 
 from ..history import INFO, INVOKE, NEMESIS, OK, TYPES, History, HistoryError, Op, get_event_process
 from ..models.micro_operations import APPENDS, READS, WRITES
-from .input_limits import ITEMS_PER_BUDGET_CHECK, check_reading_budget
+from .input_limits import ITEMS_PER_BUDGET_CHECK, raise_if_read_budget_exhausted
 
 NumberedEvents: TypeAlias = Iterator[tuple[int, Any]]
 """Pairs of a line number and the event that starts on that line."""
@@ -51,7 +51,7 @@ def iter_numbered_lines(text: str) -> Iterator[tuple[int, str, bool]]:
     while (end := text.find("\n", start)) >= 0:
         number += 1
         if number % ITEMS_PER_BUDGET_CHECK == 0 or end - start > _LONG_LINE_LENGTH:
-            check_reading_budget()
+            raise_if_read_budget_exhausted()
         yield number, text[start:end], False
         start = end + 1
     yield number + 1, text[start:], True
@@ -80,7 +80,7 @@ def is_transaction(value: Any) -> bool:
     )
 
 
-def flatten_keyed_transaction(value: Any) -> Any:
+def unwrap_jepsen_independent_transaction(value: Any) -> Any:
     """Turns a `jepsen.independent` transaction, [key steps], into a plain one. Other values are returned unchanged.
 
     The outer key becomes part of each step's key: [7 [[:r 0 nil]]] becomes [[:r [7 0] nil]]. This preserves the

@@ -236,7 +236,7 @@ def require_json_representable(value: Any, line: int | None = None) -> None:
         raise HistoryError(f"JSON can't hold {value!r}: expected numbers, strings, lists and maps", line)
 
 
-def format_micro_operation_names(function_name: str, value: Any, *, keywords: bool) -> Any:
+def convert_micro_op_names_for_output(function_name: str, value: Any, *, keywords: bool) -> Any:
     """Turns the step names of a transaction into keywords (for EDN) or plain strings (for JSON).
 
     A value that is not a transaction is returned unchanged.

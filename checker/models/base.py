@@ -278,7 +278,7 @@ def _select_suspect_operations(history: History, model: Model) -> Iterable[Op]:
     columns = history.columns
     is_suspect = np.array([name not in model.functions for name in columns.names], np.bool_)[columns.f]
     if type(model).refuses is not Model.refuses:
-        if not is_override_consistent_with_subclass(type(model), "doubtful", {"refuses"}):
+        if not is_optimized_override_safe_to_use(type(model), "doubtful", {"refuses"}):
             return history
         may_be_rejected = model.doubtful(columns)
         if may_be_rejected is None:
@@ -287,7 +287,7 @@ def _select_suspect_operations(history: History, model: Model) -> Iterable[Op]:
     return (operations[row] for row in np.flatnonzero(is_suspect).tolist())
 
 
-def is_override_consistent_with_subclass(model: type[Model], method_name: str, dependencies: set[str]) -> bool:
+def is_optimized_override_safe_to_use(model: type[Model], method_name: str, dependencies: set[str]) -> bool:
     """Returns whether the model's override of the optional method `method_name` is safe to use.
 
     For example, `assignment` is a vectorized copy of the logic in `effect`. If a subclass overrides only `effect`, the

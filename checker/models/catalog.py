@@ -13,10 +13,10 @@ from .base import Model, ModelError, Start, needs_whole_history, validate_operat
 from .cockroachdb_workloads import Comments, Monotonic, Sequential
 from .counters import Counter, EventualCounter
 from .etcd import EtcdModel
+from .extract_embedded_keys import split_keys_from_values
 from .function_aliases import normalize_history_functions
 from .kafka import Kafka
 from .key_value import KeyValue
-from .keys_in_values import split_keys_from_values
 from .lists import AppendList
 from .locks import FencingLock, Mutex, OwnerLock, ReentrantLock, Semaphore
 from .long_fork import LongFork
@@ -27,7 +27,7 @@ from .string_key_value import KeyValueStrings
 from .transactions import ListAppend, RegisterTransactions, Transactions
 from .unique_ids_and_echo import Echo, UniqueIds
 from .unknown_initial_value import UnknownInitModel
-from .update_result_inference import list_result_meaning_names
+from .update_result_inference import list_meaning_option_choices
 from .versioned_key_value import MEANING_NAMES, Versioned, is_version_field_possibly_metadata
 from .work_queues import UnorderedWorkQueue, WorkQueue
 
@@ -100,7 +100,7 @@ def make_model(name: str, init: Any = None, **options: Any) -> Model:
 
 
 def _parse_meaning_option(text: str, model: Model) -> dict[str, str]:
-    allowed = MEANING_NAMES if isinstance(model, Versioned) else list_result_meaning_names(model)
+    allowed = MEANING_NAMES if isinstance(model, Versioned) else list_meaning_option_choices(model)
     meanings = {}
     for choice in text.split(","):
         subject, _, meaning = choice.strip().partition("=")

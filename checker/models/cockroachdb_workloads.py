@@ -14,7 +14,7 @@ from ..explain import text_formatting
 from ..history import FAIL, OK, History, Op, freeze
 from ..verdict import Verdict
 from .base import is_integer
-from .invariant_model import InvariantModel, KeyAnalysis, list_successful_reads, make_invalid_read_anomaly
+from .invariant_checker_base import InvariantModel, KeyAnalysis, list_successful_reads, make_invalid_read_anomaly
 from .sets import GrowOnlySet, get_elements_returned_by_read
 from .transactions import RegisterTransactions
 

@@ -9,7 +9,7 @@ from ..budget import BudgetMeter
 from ..explain import text_formatting
 from ..history import FAIL, INFO, OK, Op
 from .base import BuiltInModel, State, is_integer
-from .invariant_model import InvariantModel, KeyAnalysis, make_invalid_read_anomaly
+from .invariant_checker_base import InvariantModel, KeyAnalysis, make_invalid_read_anomaly
 
 
 class Counter(BuiltInModel):
@@ -77,7 +77,7 @@ pn-counter).
             return KeyAnalysis(unknown_reason="no client read the sum after all amounts had been added")
         for op in final_reads:
             if op.result not in possible_sums:
-                expected = text_formatting.join_alternatives([str(total) for total in sorted(possible_sums)])
+                expected = text_formatting.join_with_commas_and_or([str(total) for total in sorted(possible_sums)])
                 return make_invalid_read_anomaly(
                     "wrong-sum", f"gave {op.result}, although all amounts together are {expected}", op
                 )

@@ -7,7 +7,7 @@ from typing import Any, ClassVar
 
 from ..history import OK, History, Op, freeze
 from .base import BuiltInModel, Effect, ModelError, State, format_frozen_value, is_integer
-from .user_model_guard import is_builtin_model
+from .user_model_validation import is_builtin_model
 
 _ACQUIRE_ALIASES = ("lock", "trylock", "try-lock", "try_lock", "try-acquire", "try_acquire", "tryacquire")
 
@@ -20,10 +20,10 @@ class _LockModel(BuiltInModel):
     init: State = ()
 
     def identity(self, op: Op) -> Hashable:
-        return lock_holder(op)
+        return get_lock_client_id(op)
 
 
-def lock_holder(op: Op) -> Hashable:
+def get_lock_client_id(op: Op) -> Hashable:
     """Returns the client that acquires or releases: the operation's value if it has one, else its process."""
     if op.value is None:
         return op.process
@@ -80,7 +80,7 @@ class OwnerLock(_LockModel):
         return (freeze(init),)
 
     def effect(self, op: Op) -> Effect | None:
-        held = (lock_holder(op),)
+        held = (get_lock_client_id(op),)
         if op.f == "acquire":
             return Effect((), held)
         return Effect(held, ())
@@ -103,12 +103,12 @@ class ReentrantLock(OwnerLock):
         return (freeze(init), 1)
 
     def step(self, state: State, op: Op) -> State | None:
-        holder, depth = state or (lock_holder(op), 0)
+        holder, depth = state or (get_lock_client_id(op), 0)
         if op.f == "acquire":
             depth += 1
         else:
             depth -= 1
-        if holder != lock_holder(op) or depth < 0:
+        if holder != get_lock_client_id(op) or depth < 0:
             return None
         if depth == 0:
             return ()
@@ -198,7 +198,7 @@ class Semaphore(_LockModel):
         self.permits: int | None = init
 
     def step(self, state: State, op: Op) -> State | None:
-        holder = lock_holder(op)
+        holder = get_lock_client_id(op)
         if op.f == "acquire":
             if len(state) == self.permits:
                 return None

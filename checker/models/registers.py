@@ -13,7 +13,7 @@ from ..value_interning import NONE_CODE, Flags, thaw
 from .base import NO_STATE, NOTHING, Assignment, BuiltInModel, Effect, State, format_frozen_value
 from .etcd import to_register_operations
 from .micro_operations import APPENDS, READS, WRITES, find_transaction_format_error
-from .user_model_guard import is_builtin_model
+from .user_model_validation import is_builtin_model
 
 _CAS_MISMATCH = "cas-mismatch"
 _UNUSED_CODE = -2

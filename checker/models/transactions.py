@@ -8,7 +8,7 @@ from typing import Any
 
 from ..budget import BudgetMeter
 from ..history import OK, History, Op, freeze
-from ..value_interning import is_frozen_list, match_names_to_history_keys
+from ..value_interning import convert_json_names_to_history_keys, is_frozen_list
 from ..verdict import Verdict
 from .base import BuiltInModel, Model, ModelError, Start, State, format_frozen_value
 from .micro_operations import APPENDS, READS, WRITES, find_request_response_mismatch, find_transaction_format_error
@@ -23,10 +23,10 @@ _SAMPLE_SIZE = 10_000
 class DependencyGraphModel(BuiltInModel):
     """Checks transactions with unique values by looking for cycles in their dependency graph, as Elle does.
 
-    `consistency` names the consistency model that must hold, as in Elle (see `checker.transactions.consistency`).
-    `linearizable_keys` assumes that each key is linearizable by itself, so that its versions follow real-time order.
-    A read or write may have the store's revision of its version as a fourth item, as in `["w", "x", 1, 1042]`. The
-    versions are then ordered by their revisions.
+    `consistency` names the consistency model that must hold, as in Elle (see
+    `checker.transactions.consistency_models`). `linearizable_keys` assumes that each key is linearizable by itself, so
+    that its versions follow real-time order. A read or write may have the store's revision of its version as a fourth
+    item, as in `["w", "x", 1, 1042]`. The versions are then ordered by their revisions.
     """
 
     functions = frozenset({"txn", "read", "write"})
@@ -38,7 +38,7 @@ class DependencyGraphModel(BuiltInModel):
     def __init__(
         self, init: Any = None, name: str = "", consistency: str = STRICT, *, linearizable_keys: bool = False
     ) -> None:
-        from ..transactions.consistency import (
+        from ..transactions.consistency_models import (
             resolve_consistency_model_alias,  # Imported late: most histories have no transactions.
         )
 
@@ -134,7 +134,7 @@ class Transactions(Model):
         group_by_key = {key: group_by_root.setdefault(find_root(key), len(group_by_root)) for key in parents}
         if self._is_init_unknown:
             return Transactions(Start.UNKNOWN, self.name, group_by_key)
-        return Transactions(match_names_to_history_keys(self._initial_values, parents), self.name, group_by_key)
+        return Transactions(convert_json_names_to_history_keys(self._initial_values, parents), self.name, group_by_key)
 
     def remarks(self, history: History) -> list[str]:
         """Warns if the user gave an initial value for a key that no transaction uses."""

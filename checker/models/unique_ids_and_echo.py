@@ -9,7 +9,7 @@ from ..budget import BudgetMeter
 from ..explain import text_formatting
 from ..history import OK, Op, freeze
 from .base import BuiltInModel, State
-from .invariant_model import InvariantModel, KeyAnalysis, KeyAnomaly
+from .invariant_checker_base import InvariantModel, KeyAnalysis, KeyAnomaly
 
 
 class UniqueIds(BuiltInModel):

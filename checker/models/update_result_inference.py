@@ -18,25 +18,25 @@ import numpy as np
 
 from ..history import FAIL, INFO, OK, ColumnarOperations, History, Op, freeze
 from ..history_columns import OK_CODE
-from ..ignored_input import Ignored
+from ..report_ignored_input import Ignored
 from ..value_interning import NONE_CODE
 from . import update_result_meanings
+from .ambiguous_history_interpretation import Interpretation, MeaningChoice, make_ignored_results_record
 from .bank import Bank
 from .base import Model, ModelError
 from .cockroachdb_workloads import Comments, Sequential
 from .counters import Counter, EventualCounter
-from .history_interpretation import Interpretation, MeaningChoice, make_ignored_results_record
 from .key_value import KeyValue
 from .lists import AppendList
 from .locks import FencingLock, Mutex, OwnerLock, Semaphore
 from .queues import DrainableQueue, Stack
 from .registers import Register
-from .result_checking_model import ResultCheckingModel
 from .sets import FullSet, GrowOnlySet
 from .string_key_value import KeyValueStrings
 from .unknown_initial_value import UnknownInitModel
-from .update_result_meanings import Meaning, ResultSample, parse_success_flag, result_repeats_argument
-from .user_model_guard import is_builtin_model
+from .update_result_checker import ResultCheckingModel
+from .update_result_meanings import Meaning, ResultSample, is_result_equal_to_argument, parse_success_flag
+from .user_model_validation import is_builtin_model
 from .work_queues import WorkQueue
 
 _IGNORED = Meaning()
@@ -131,7 +131,7 @@ def _unwrap_model(model: Model) -> Model:
     return model
 
 
-def list_possible_result_meanings(model: Model) -> Mapping[str, tuple[Meaning, ...]]:
+def list_candidate_meanings_per_update(model: Model) -> Mapping[str, tuple[Meaning, ...]]:
     """Maps each update function of a built-in model to the things that its result could mean, such as "old value".
 
     Returns no entries for a user-defined model.
@@ -144,9 +144,9 @@ def list_possible_result_meanings(model: Model) -> Mapping[str, tuple[Meaning, .
     return next((_MEANINGS[cls] for cls in type(inner).__mro__ if cls in _MEANINGS), {})
 
 
-def list_result_meaning_names(model: Model) -> dict[str, list[str]]:
+def list_meaning_option_choices(model: Model) -> dict[str, list[str]]:
     """Maps each update function to the names that the option `--meaning` accepts for it, such as "old" for add."""
-    return {f: list(_index_by_name(options)) for f, options in list_possible_result_meanings(model).items()}
+    return {f: list(_index_by_name(options)) for f, options in list_candidate_meanings_per_update(model).items()}
 
 
 def _index_by_name(options: Sequence[Meaning]) -> dict[str, Meaning]:
@@ -162,14 +162,14 @@ def _is_conditional_update(options: Sequence[Meaning]) -> bool:
     return any(meaning.name == _STRICT.name for meaning in options)
 
 
-def has_result_needing_interpretation(model: Model, op: Op) -> bool:
+def has_ambiguous_update_result(model: Model, op: Op) -> bool:
     """Returns whether this update returned something whose meaning must be inferred from the whole history.
 
     A null result or a copy of the argument needs no inference.
     """
-    if op.type != OK or op.result is None or result_repeats_argument(op):
+    if op.type != OK or op.result is None or is_result_equal_to_argument(op):
         return False
-    options = list_possible_result_meanings(model).get(op.f)
+    options = list_candidate_meanings_per_update(model).get(op.f)
     if options is None or _is_fencing_token_result(model, op):
         return False
     is_acknowledgement = isinstance(op.result, str) and parse_success_flag(op.result)
@@ -188,7 +188,7 @@ def _functions_with_results(recorded: History, model: Model) -> set[str]:
 
     Aliases are resolved to the model's function names.
     """
-    options = list_possible_result_meanings(model)
+    options = list_candidate_meanings_per_update(model)
     names = {f: model.aliases.get(f, f) for f in recorded.functions()}
     updates = {f for f, name in names.items() if name in options}
     if not updates:
@@ -199,7 +199,7 @@ def _functions_with_results(recorded: History, model: Model) -> set[str]:
         functions = {columns.names[f] for f in np.unique(columns.f[differs]).tolist()} & updates
     else:
         calls = (op for op in recorded if op.f in updates and op.type == OK and op.result is not None)
-        functions = {op.f for op in calls if not result_repeats_argument(op)}
+        functions = {op.f for op in calls if not is_result_equal_to_argument(op)}
     return {names[f] for f in functions}
 
 
@@ -207,7 +207,7 @@ def _is_part_of_request(model: Model, op: Op) -> bool:
     """Returns whether the result is a part of the request: the new value of a cas, the key, or the lock's client."""
     if op.f == "cas":
         may_be_refusal = op.result == 0 or parse_success_flag(op.result) is False
-        return result_repeats_argument(op) or (freeze(op.result) == freeze(op.value[1]) and not may_be_refusal)
+        return is_result_equal_to_argument(op) or (freeze(op.result) == freeze(op.value[1]) and not may_be_refusal)
     if op.f == "delete":
         return freeze(op.result) == op.key
     if op.f == "acquire" and isinstance(model, FencingLock):
@@ -221,7 +221,7 @@ def list_result_interpretations(raw_history: History, history: History, model: M
     `raw_history` is the history as it was read, and `history` is the same with the model's function names. Raises
     `ModelError` if the results do not fit a meaning that the user chose with `--meaning`.
     """
-    if not list_possible_result_meanings(model):
+    if not list_candidate_meanings_per_update(model):
         return [Interpretation(history, model)]
     chosen = {f for f, name in model.meanings.items() if name != _IGNORED.name}
     functions = sorted(_functions_with_results(raw_history, model) | chosen)
@@ -236,7 +236,7 @@ def list_result_interpretations(raw_history: History, history: History, model: M
         unchecked = (
             op
             for op in history
-            if op.invoked in refusals and _is_conditional_update(list_possible_result_meanings(model)[op.f])
+            if op.invoked in refusals and _is_conditional_update(list_candidate_meanings_per_update(model)[op.f])
         )
         ignored += make_ignored_results_record("refusals, which count as plain failures", unchecked)
         history = _replace_operation_outcomes(history, refusals)
@@ -305,7 +305,7 @@ def _has_release_after_null(operations: Sequence[Op]) -> bool:
 
 def _is_refusal(op: Op) -> bool:
     """Recognizes results such as false, "busy", `{"succeeded": false}`, and `[false, 7]` from a cas."""
-    if result_repeats_argument(op):
+    if is_result_equal_to_argument(op):
         return False
     if isinstance(op.result, Mapping):
         return any(flag is False and str(name).lstrip(":").lower() in _FLAG_NAMES for name, flag in op.result.items())
@@ -338,7 +338,7 @@ def _list_ignored_counter_results(history: History, model: Model, interpreted: S
 
 def _select_meanings_for_function(f: str, sample: ResultSample) -> list[Meaning]:
     """Returns the possible meanings of the results of function `f`. The list is empty if they carry no information."""
-    options = list_possible_result_meanings(sample.model)[f]
+    options = list_candidate_meanings_per_update(sample.model)[f]
     informative = [
         op for op in sample.calls if op.result is not None and not _is_fencing_token_result(sample.model, op)
     ]

@@ -20,7 +20,7 @@ from ..history import FAIL, INFO, OK, Op, freeze
 from ..history_columns import NEVER
 from ..value_interning import is_frozen_list
 from .base import Model, State, is_integer
-from .http_statuses import USUAL_STATUSES, outcome_of_status
+from .http_status_outcomes import USUAL_STATUSES, http_status_to_outcome
 from .locks import FencingLock
 from .string_key_value import KeyValueStrings
 from .unknown_initial_value import UnknownInitModel
@@ -189,24 +189,24 @@ class HttpStatus(Meaning):
     uses_results = True
 
     def fits(self, sample: ResultSample) -> bool:
-        codes = [op.result for op in sample.calls if is_integer(op.result) and not result_repeats_argument(op)]
-        if not USUAL_STATUSES.issuperset(codes) or all(outcome_of_status(code) == OK for code in codes):
+        codes = [op.result for op in sample.calls if is_integer(op.result) and not is_result_equal_to_argument(op)]
+        if not USUAL_STATUSES.issuperset(codes) or all(http_status_to_outcome(code) == OK for code in codes):
             return False
         if sample.calls[0].f in {"cas", "acquire", "release"} and StrictCondition().fits(sample):
             return False  # Prefer the `StrictCondition` meaning, which also checks that each refusal was justified.
         return self.can_interpret_results(sample)
 
     def can_interpret_results(self, sample: ResultSample) -> bool:
-        calls = (op for op in sample.calls if op.result is not None and not result_repeats_argument(op))
+        calls = (op for op in sample.calls if op.result is not None and not is_result_equal_to_argument(op))
         return all(is_integer(op.result) or parse_success_flag(op.result) for op in calls)
 
     def outcome(self, op: Op) -> str:
-        if is_integer(op.result) and not result_repeats_argument(op):
-            return outcome_of_status(op.result)
+        if is_integer(op.result) and not is_result_equal_to_argument(op):
+            return http_status_to_outcome(op.result)
         return OK
 
 
-def result_repeats_argument(op: Op) -> bool:
+def is_result_equal_to_argument(op: Op) -> bool:
     """Returns whether the result just repeats the argument."""
     return op.result is op.value or freeze(op.result) == freeze(op.value)
 
@@ -220,10 +220,10 @@ class EchoedArgument(Meaning):
 
     def fits(self, sample: ResultSample) -> bool:
         calls = [op for op in sample.calls if op.result is not None]
-        if not any(result_repeats_argument(op) and parse_success_flag(op.result) is False for op in calls):
+        if not any(is_result_equal_to_argument(op) and parse_success_flag(op.result) is False for op in calls):
             return False
         return all(
-            result_repeats_argument(op) or (isinstance(op.result, str) and parse_success_flag(op.result))
+            is_result_equal_to_argument(op) or (isinstance(op.result, str) and parse_success_flag(op.result))
             for op in calls
         )
 

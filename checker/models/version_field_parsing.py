@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 from ..history import FAIL, INFO, OK, Op, freeze
 from .base import is_integer
-from .http_statuses import USUAL_STATUSES
+from .http_status_outcomes import USUAL_STATUSES
 from .update_result_meanings import parse_success_flag
 
 READS = frozenset({"get", "read", "head"})

@@ -17,10 +17,10 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ..history import FAIL, INFO, OK, ColumnarOperations, History, Op, freeze
-from ..ignored_input import Ignored, IgnoredKind
+from ..report_ignored_input import Ignored, IgnoredKind
 from ..value_interning import thaw
+from .ambiguous_history_interpretation import Interpretation, MeaningChoice, make_ignored_results_record
 from .base import Model, ModelError, Start, State, format_frozen_value, is_integer
-from .history_interpretation import Interpretation, MeaningChoice, make_ignored_results_record
 from .registers import Register
 from .update_result_meanings import find_refusals_concurrent_with_updates
 from .version_field_parsing import (

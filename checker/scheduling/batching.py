@@ -14,7 +14,7 @@ from ..budget import BudgetMeter, OutOfBudgetError
 from ..models.base import Model
 from ..split_history import SelectedOperations
 from ..verdict import Valid
-from .key_check import KeyCheck, KeyResult
+from .check_single_key import KeyCheck, KeyResult
 
 _MIN_TOTAL_OPS = 1 << 13
 """With fewer operations in all, checking the objects one by one is faster than loading the compiled search."""
@@ -40,7 +40,7 @@ def check_in_batches(model: Model, checks: Sequence[KeyCheck], meter: BudgetMete
     if len(small_checks) < 2 or cumulative_ops[-1] < _MIN_TOTAL_OPS:
         return
     from ..search.batched_register_search import (
-        find_valid_objects,  # Imported late because importing numba takes a second.
+        find_linearizable_registers,  # Imported late because importing numba takes a second.
     )
 
     steps_left = meter.steps_left()
@@ -55,7 +55,7 @@ def check_in_batches(model: Model, checks: Sequence[KeyCheck], meter: BudgetMete
             step_limit = steps_left * len(batch) // len(small_checks)
         share = meter.make_sub_meter(steps=step_limit)
         try:
-            validity = find_valid_objects(model, small_objects[start:stop], share)
+            validity = find_linearizable_registers(model, small_objects[start:stop], share)
         except OutOfBudgetError:
             return
         if validity is None:

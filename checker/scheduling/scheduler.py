@@ -1,6 +1,6 @@
 """Decides in which order the objects of a history are checked, divides the budget among them, and reports progress.
 
-The budget is divided in the same way for this process and for workers. `key_check.py` checks a single object.
+The budget is divided in the same way for this process and for workers. `check_single_key.py` checks a single object.
 """
 
 from __future__ import annotations
@@ -12,9 +12,9 @@ from typing import NamedTuple
 from ..budget import BudgetMeter
 from ..models.base import Model
 from ..verdict import INVALID, UNKNOWN
-from . import key_check, worker_pool
+from . import check_single_key, worker_pool
 from .batching import check_in_batches
-from .key_check import KeyCheck
+from .check_single_key import KeyCheck
 
 
 class Progress(NamedTuple):
@@ -112,7 +112,7 @@ class KeyScheduler:
                     return checks[index:]
             share = make_share(remaining_count)
             self._current = (share, check)
-            check.record_result(key_check.check_key(self._model, check.operations, share, hard=hard))
+            check.record_result(check_single_key.check_key(self._model, check.operations, share, hard=hard))
             self._current = None
             self._record_key_result(check, hard=hard)
         return ()

@@ -15,7 +15,9 @@ from ..budget import BudgetMeter
 from ..fast import unique_value_registers
 from ..verdict import GaveUp, Invalid, Outcome, Valid
 from . import depth_first, resolve_info_ops
-from .array_encoding import (
+from .breadth_first_search import Sweep
+from .classify_reads_and_writes import infer_operation_effects
+from .encode_operations_as_arrays import (
     SLOT_COUNT,
     OrderFound,
     ProblemArrays,
@@ -24,9 +26,7 @@ from .array_encoding import (
     encode_events,
     encode_problem_as_arrays,
 )
-from .effect_inference import infer_operation_effects
-from .frontier_sweep import Sweep
-from .problem_encoding import NEVER, NO_LIMIT, Problem
+from .encode_operations_as_integers import NEVER, NO_LIMIT, Problem
 
 _MAX_RELAXED_CONFIGURATIONS = 1 << 9
 """Limits a relaxed sweep that calls the model, because reusable info appends create infinitely many states."""
@@ -117,7 +117,7 @@ class ObjectSearch:
         if relaxed and not (self.compiled and self.arrays.has_assignment_form):
             limit = min(limit, _MAX_RELAXED_CONFIGURATIONS)
         if self.compiled:
-            from .compiled_frontier_sweep import (
+            from .compiled_breadth_first_search import (
                 CompiledSweep,  # The import is late because importing numba takes a second.
             )
 

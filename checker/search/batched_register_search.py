@@ -26,16 +26,16 @@ from ..budget import BudgetMeter
 from ..models.base import Model
 from ..split_history import SelectedOperations, concatenate_object_columns
 from . import compiled_depth_first, resolve_info_ops
-from .array_encoding import (
+from .encode_operations_as_arrays import (
     NONE,
     OrderFound,
     ProblemArrays,
     Refuted,
-    build_arrays_from_state_effects,
-    encode_columns_by_state_effects,
+    build_register_search_arrays,
+    encode_register_history_as_arrays,
     renumber_states,
 )
-from .problem_encoding import NEVER, NO_LIMIT
+from .encode_operations_as_integers import NEVER, NO_LIMIT
 
 _MAX_STALLED_NODES = 1 << 10
 """The search may visit this many nodes without progress. It is low because a hard object is checked individually."""
@@ -45,7 +45,9 @@ _FREE_RESTARTS = 4
 """This many restarts are allowed before `_MIN_OBJECTS_PER_RESTART` applies."""
 
 
-def find_valid_objects(model: Model, objects: Sequence[SelectedOperations], meter: BudgetMeter) -> list[bool] | None:
+def find_linearizable_registers(
+    model: Model, objects: Sequence[SelectedOperations], meter: BudgetMeter
+) -> list[bool] | None:
     """Checks many small registers in one search, and returns for each whether it was proved linearizable.
 
     False means undecided, not invalid.
@@ -89,7 +91,7 @@ def _build_batch(model: Model, objects: Sequence[SelectedOperations]) -> tuple[P
     Returns None if `Model.assignment` cannot put all operations into assignment form.
     """
     columns, object_of_row = concatenate_object_columns(objects)
-    arrays = encode_columns_by_state_effects(model, columns)
+    arrays = encode_register_history_as_arrays(model, columns)
     if arrays is None:
         return None
     object_of_op = object_of_row[arrays.rows]
@@ -113,7 +115,7 @@ def _build_batch(model: Model, objects: Sequence[SelectedOperations]) -> tuple[P
     returned = np.concatenate([all_objects * positions_per_object + 1, returned])
 
     rows = np.arange(len(invoked))
-    batch = build_arrays_from_state_effects(
+    batch = build_register_search_arrays(
         requires, produces, invoked, returned, initial_state=initial_state, state_count=state_count, rows=rows
     )
     return batch.select(np.argsort(invoked, kind="stable"), batch.returned), positions_per_object

@@ -23,7 +23,7 @@ from numba import int64
 
 from ..budget import BudgetMeter, KernelPacer
 from ..verdict import GaveUp
-from .array_encoding import (
+from .encode_operations_as_arrays import (
     NONE,
     SLOT_COUNT,
     UNKNOWN,
@@ -37,8 +37,8 @@ from .array_encoding import (
     build_transition_arrays,
     encode_events,
 )
-from .numba_helpers import hash_int, jit_kernel, look_up_next_state, lowest_set_bit
-from .problem_encoding import NEVER, OpKind
+from .encode_operations_as_integers import NEVER, OpKind
+from .numba_helpers import compile_with_numba, hash_int, look_up_next_state, lowest_set_bit
 
 # The compiled functions return one of these status codes.
 _SUCCESS = 0  # The search found a linearization or, in `_descend_to_next_successor`, an unvisited node.
@@ -139,12 +139,12 @@ class _EventTable(NamedTuple):
     """Holds the input of the search, which does not change while the search runs."""
 
     operations: Int32Array
-    events: Int32Array  # `array_encoding.encode_events` describes the encoding.
+    events: Int32Array  # `encode_operations_as_arrays.encode_events` describes the encoding.
     info_ops: Int64Array  # The indeterminate operations are sorted by group, and by invocation within each group.
     group_starts: Int64Array  # The index in `info_ops` at which each group starts.
 
 
-@jit_kernel
+@compile_with_numba
 def _assign_slots(events: Int32Array, operations: Int32Array) -> bool:
     """Assigns each operation the bit (slot) that represents it in bit masks while it is open.
 
@@ -168,7 +168,7 @@ def _assign_slots(events: Int32Array, operations: Int32Array) -> bool:
     return True
 
 
-@jit_kernel
+@compile_with_numba
 def _update_open_ops(
     operations: Int32Array, event_code: int, groups: Int64Array, cursor: Int64Array, change: int
 ) -> None:
@@ -204,7 +204,7 @@ def _update_open_ops(
             displaced, cursor[entry] = cursor[entry], displaced
 
 
-@jit_kernel
+@compile_with_numba
 def _seek_event(operations: Int32Array, events: Int32Array, groups: Int64Array, cursor: Int64Array, event: int) -> None:
     """Moves the cursor backwards or forwards to an event, and updates the set of open operations."""
     while cursor[_EVENT] > event:
@@ -223,7 +223,7 @@ def _seek_event(operations: Int32Array, events: Int32Array, groups: Int64Array, 
             _update_open_ops(operations, event_code, groups, cursor, _OPENS)
 
 
-@jit_kernel
+@compile_with_numba
 def _advance_past_linearized_returns(
     operations: Int32Array,
     events: Int32Array,
@@ -268,7 +268,7 @@ def _advance_past_linearized_returns(
         cursor[_EVENT] += 1
 
 
-@jit_kernel
+@compile_with_numba
 def _look_up_transition(steps: StepArrays, cursor: Int64Array, state: int, op_class: int) -> int:
     """Returns the cached state after an operation. On a cache miss, records which transition the model must compute."""
     next_state = look_up_next_state(steps, state, op_class)
@@ -277,7 +277,7 @@ def _look_up_transition(steps: StepArrays, cursor: Int64Array, state: int, op_cl
     return next_state
 
 
-@jit_kernel
+@compile_with_numba
 def _find_bucket(nodes: Int64Array, buckets: Int32Array, node: int) -> int:
     """Looks up a search node in the hash table of visited nodes, with linear probing.
 
@@ -295,7 +295,7 @@ def _find_bucket(nodes: Int64Array, buckets: Int32Array, node: int) -> int:
     return bucket
 
 
-@jit_kernel
+@compile_with_numba
 def _record_visited_node(store: _NodeStore, groups: Int64Array, cursor: Int64Array) -> bool:
     """Records the current search node as visited. Returns False if a visited node makes it redundant.
 
@@ -330,7 +330,7 @@ def _record_visited_node(store: _NodeStore, groups: Int64Array, cursor: Int64Arr
     return True
 
 
-@jit_kernel
+@compile_with_numba
 def _can_any_op_observe_state(
     operations: Int32Array, steps: StepArrays, groups: Int64Array, cursor: Int64Array, state: int
 ) -> int:
@@ -357,7 +357,7 @@ def _can_any_op_observe_state(
     return 0
 
 
-@jit_kernel
+@compile_with_numba
 def _try_candidate_move(
     operations: Int32Array, steps: StepArrays, groups: Int64Array, cursor: Int64Array, candidate: int
 ) -> int:
@@ -400,7 +400,7 @@ def _try_candidate_move(
     return next_state
 
 
-@jit_kernel
+@compile_with_numba
 def _move_passes_next_return(
     operations: Int32Array, returning_op: int, steps: StepArrays, cursor: Int64Array, next_state: int, move: int
 ) -> int:
@@ -417,7 +417,7 @@ def _move_passes_next_return(
     return int(state_after_read != NONE)
 
 
-@jit_kernel
+@compile_with_numba
 def _apply_move(operations: Int32Array, groups: Int64Array, cursor: Int64Array, next_state: int, move: int) -> None:
     cursor[_STATE] = next_state
     if move >= 0:
@@ -426,7 +426,7 @@ def _apply_move(operations: Int32Array, groups: Int64Array, cursor: Int64Array, 
         groups[-1 - move, _USED] += 1
 
 
-@jit_kernel
+@compile_with_numba
 def _descend_to_next_successor(
     event_table: _EventTable,
     steps: StepArrays,
@@ -487,7 +487,7 @@ def _descend_to_next_successor(
     return _EXHAUSTED
 
 
-@jit_kernel
+@compile_with_numba
 def _run_search_loop(
     event_table: _EventTable,
     steps: StepArrays,
@@ -540,7 +540,7 @@ def _run_search_loop(
     return _EXHAUSTED
 
 
-@jit_kernel
+@compile_with_numba
 def _replay_path(
     event_table: _EventTable,
     steps: StepArrays,
@@ -569,7 +569,7 @@ def _replay_path(
     return order_length
 
 
-@jit_kernel
+@compile_with_numba
 def _rehash_nodes(nodes: Int64Array, buckets: Int32Array, next_node: Int32Array, start: int, end: int) -> None:
     """Inserts the nodes in `range(start, end)` into the hash table, which must already hold all earlier nodes."""
     for node in range(start, end):

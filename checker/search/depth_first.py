@@ -15,7 +15,7 @@ A search node consists of four things:
 A node determines the rest of the search exactly. It is also small, because every operation that has already returned is
 linearized and need not be recorded.
 
-`problem_encoding.py` defines the terms and lists the numbered reductions.
+`encode_operations_as_integers.py` defines the terms and lists the numbered reductions.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from operator import le
 
 from ..budget import BudgetMeter
 from ..verdict import GaveUp, Invalid, Outcome, Valid
-from .problem_encoding import ILLEGAL, NEVER, NO_LIMIT, OpKind, Problem
+from .encode_operations_as_integers import ILLEGAL, NEVER, NO_LIMIT, OpKind, Problem
 
 NODE_BYTES = 300
 """The memory per visited node (a 4-tuple, its integers and a hash table entry), measured on CPython 3.11."""

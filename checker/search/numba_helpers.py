@@ -26,7 +26,7 @@ from numba.core.options import DefaultOptions
 from numba.extending import register_jitable
 
 from ..budget import CLOCK
-from .array_encoding import EMPTY_KEY, HASH_MULTIPLIER, NONE, UNKNOWN, StepArrays
+from .encode_operations_as_arrays import EMPTY_KEY, HASH_MULTIPLIER, NONE, UNKNOWN, StepArrays
 
 _Function = TypeVar("_Function", bound=Callable[..., object])
 
@@ -68,7 +68,7 @@ class _CompileListener(event.Listener):
 event.register("numba:compile", _CompileListener())  # type: ignore[no-untyped-call]
 
 
-def jit_kernel(function: _Function) -> _Function:
+def compile_with_numba(function: _Function) -> _Function:
     """Compiles a function on its first call, and caches the machine code on disk if possible."""
     return cast("_Function", njit(cache=_CACHE_ON_DISK)(function))
 
@@ -80,7 +80,7 @@ def jit_compile_with_callees(loop: FunctionType) -> Callable[..., int]:
         callee = loop.__globals__.get(name)
         if isinstance(callee, FunctionType):
             register_jitable(callee)
-    return jit_kernel(loop)
+    return compile_with_numba(loop)
 
 
 _INNER_KERNEL_OPTIONS = {
@@ -91,7 +91,7 @@ _INNER_KERNEL_OPTIONS = {
 """These options are internal to numba. Without them the results are the same, but the code is five times slower."""
 
 
-def jit_inner_kernel(function: _Function) -> _Function:
+def compile_numba_helper(function: _Function) -> _Function:
     """Compiles a function that only kernels call and that allocates no arrays. It is compiled as part of its caller.
 
     Reference counting of arrays is disabled, because it costs more than the work of a small function. This is safe
@@ -127,7 +127,7 @@ def hash_int(number: int) -> int:
     return int(product ^ int64(uint64(product) >> uint64(32)))
 
 
-@jit_kernel
+@compile_with_numba
 def look_up_next_state(steps: StepArrays, state: int, op_class: int) -> int:
     """Returns the model's state after an operation of class `op_class`, from the cached transitions.
 

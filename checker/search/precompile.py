@@ -18,7 +18,7 @@ from ..transactions.analyze import analyze_history
 from ..transactions.jit import override_compile_threshold
 from . import numba_helpers
 from .algorithm_dispatch import ObjectSearch
-from .problem_encoding import Problem
+from .encode_operations_as_integers import Problem
 
 _CONCURRENT_WRITES = 12
 _NODE_LIMIT = 1 << 13
@@ -30,15 +30,15 @@ def compile_all_kernels() -> bool:
 
     Two processes share the work, because compiling is slow and uses only one core.
     """
-    sweep_process = multiprocessing.get_context("spawn").Process(target=compile_sweep)
+    sweep_process = multiprocessing.get_context("spawn").Process(target=precompile_breadth_first_search)
     sweep_process.start()
-    compile_depth_first()
+    precompile_depth_first_search()
     compile_transaction_loops()
     sweep_process.join()
     return sweep_process.exitcode == 0
 
 
-def compile_depth_first() -> None:
+def precompile_depth_first_search() -> None:
     """Compiles the Gibbons-Korach register check and the depth-first search, by running them on small histories."""
     search = ObjectSearch(Problem(Register(), ()), BudgetMeter(Budget()), large=True)
     with override_compile_threshold(0):
@@ -53,7 +53,7 @@ def compile_depth_first() -> None:
     search.run_depth_first(BudgetMeter(Budget()), _NODE_LIMIT)
 
 
-def compile_sweep() -> None:
+def precompile_breadth_first_search() -> None:
     _disable_compile_notice()
     search = ObjectSearch(Problem(Register(), ()), BudgetMeter(Budget()), large=True)
     search.run_sweep(BudgetMeter(Budget()), 1)

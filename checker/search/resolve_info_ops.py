@@ -29,8 +29,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from .array_encoding import BoolArray, Int64Array, ProblemArrays, Refuted
-from .problem_encoding import NEVER
+from .encode_operations_as_arrays import BoolArray, Int64Array, ProblemArrays, Refuted
+from .encode_operations_as_integers import NEVER
 
 
 class _Observations(NamedTuple):

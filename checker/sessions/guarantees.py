@@ -23,7 +23,7 @@ In terms of that order:
 
 Each guarantee is thus a set of constraints "version a precedes or equals version b". If these constraints and real time
 form no cycle, they have a topological order, and if they do form one, no order can satisfy them. So the check is exact
-(see `version_block_order.py`).
+(see `topological_sort_writes.py`).
 
 *Lists.* A read returns the entire content of the replica that served it, so the paper's definitions apply directly: the
 read must contain whatever the guarantee requires that replica to have.
@@ -37,11 +37,11 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ..explain.value_lifetimes import NEVER
+from ..explain.register_value_lifetimes import NEVER
 from ..history import Op
 from ..models.base import Model
 from ..models.lists import AppendList
-from ..search.problem_encoding import can_affect_verdict
+from ..search.encode_operations_as_integers import can_affect_verdict
 from . import list_guarantees, register_guarantees, staleness
 from .guarantee_definitions import GUARANTEES, HOLDS, MONOTONIC_READS, READ_YOUR_WRITES, GuaranteeResult
 from .staleness import StaleRead, StaleReads

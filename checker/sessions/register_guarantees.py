@@ -28,14 +28,14 @@ from typing import NamedTuple
 import numpy as np
 
 from ..explain import text_formatting
-from ..explain.value_lifetimes import BEFORE_ALL
+from ..explain.register_value_lifetimes import BEFORE_ALL
 from ..fast import unique_value_registers
 from ..history import Op
-from ..history_columns import UNKNOWN, none_if_unknown
+from ..history_columns import UNKNOWN, convert_unknown_sentinel_to_none
 from ..models.base import Model
-from ..search import array_encoding, resolve_info_ops
-from ..search.array_encoding import NONE, BoolArray, Int64Array, ProblemArrays, Refuted
-from ..search.problem_encoding import NEVER, Problem
+from ..search import encode_operations_as_arrays, resolve_info_ops
+from ..search.encode_operations_as_arrays import NONE, BoolArray, Int64Array, ProblemArrays, Refuted
+from ..search.encode_operations_as_integers import NEVER, Problem
 from ..split_history import SelectedOperations
 from .guarantee_definitions import (
     HOLDS,
@@ -55,7 +55,7 @@ from .staleness import (
     make_stale_read,
     stalest_first_sort_key,
 )
-from .version_block_order import can_order_version_blocks
+from .topological_sort_writes import can_order_version_blocks
 
 
 class _BlockSpans(NamedTuple):
@@ -151,7 +151,7 @@ def _encode_register(model: Model, operations: Sequence[Op]) -> _RegisterHistory
     """Converts a register's operations to arrays. Returns None unless each one is a plain read, write or cas."""
     if isinstance(operations, SelectedOperations):
         columns = operations.columns
-        ops = array_encoding.encode_columns_by_state_effects(model, columns)
+        ops = encode_operations_as_arrays.encode_register_history_as_arrays(model, columns)
         if ops is not None:
             metadata = _OpMetadata(*(getattr(columns, name)[ops.rows] for name in _OpMetadata._fields))
             return _RegisterHistory(model, ops, metadata, operations.operations_at)
@@ -166,7 +166,7 @@ def _encode_register(model: Model, operations: Sequence[Op]) -> _RegisterHistory
         invoke_time=_to_column([op.invoke_time for op in problem.operations]),
         return_time=_to_column([op.return_time for op in problem.operations]),
     )
-    ops = array_encoding.convert_problem_lists_to_arrays(problem)
+    ops = encode_operations_as_arrays.convert_problem_lists_to_arrays(problem)
     return _RegisterHistory(model, ops, metadata, lambda rows: problem.operations_at(rows.tolist()))
 
 
@@ -466,8 +466,8 @@ def _measure_stale_reads(
         measured.append(
             make_stale_read(
                 op,
-                replaced_by_ns=none_if_unknown(int(replaced_by)),
-                replaced_after_ns=none_if_unknown(int(register.metadata.invoke_time[earliest])),
+                replaced_by_ns=convert_unknown_sentinel_to_none(int(replaced_by)),
+                replaced_after_ns=convert_unknown_sentinel_to_none(int(register.metadata.invoke_time[earliest])),
                 min_versions=int(is_certainly_missed.sum()),
                 max_versions=int(is_possibly_missed.sum()),
             )

@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ..explain.value_lifetimes import NEVER
+from ..explain.register_value_lifetimes import NEVER
 from ..history import OK, Op, freeze
 from .list_guarantees import (
     MAX_COMPARISONS,

@@ -2,7 +2,7 @@
 
 The analysis flattens the history into a table (`transaction_table.py`), infers the dependencies between transactions
 (`list_append.py` or `rw_register.py`), searches the dependency graph for cycles (`cycles.py`), and maps the anomalies
-to consistency models (`consistency.py`).
+to consistency models (`consistency_models.py`).
 
 A forbidden cycle of edges that are certain rules the model out. Without such a cycle, the model holds if the version
 order is known, as it mostly is for lists. Otherwise the verdict is valid only if `version_order_search.py` finds a
@@ -21,7 +21,7 @@ from ..budget import BudgetMeter, OutOfBudgetError
 from ..explain import rules
 from ..history import History
 from ..verdict import INVALID, UNKNOWN, VALID, Verdict
-from . import consistency, explain, list_append, rw_register, version_order_search
+from . import consistency_models, explain, list_append, rw_register, version_order_search
 from .cycles import Cycle, CycleReport, find_cycles
 from .graph import DependencyGraph
 from .inferred_dependencies import Anomaly, AnomalyExample, Findings
@@ -129,7 +129,7 @@ def decide_consistency(
     incomplete_reason = analysis.incomplete_reason or "; ".join(analysis.cycles.limit_messages)
     if incomplete_reason:
         return ConsistencyDecision(UNKNOWN, incomplete_reason)
-    query = consistency.get_version_order_requirements(consistency_model)
+    query = consistency_models.get_forbidden_cycle_kinds(consistency_model)
     if query.stronger_model and _forbids_any_anomaly(query.stronger_model, counts):
         return _undecided_because_stronger_model_fails(
             consistency_model, query.stronger_model, f"there are {_format_counts(counts)}"
@@ -139,7 +139,7 @@ def decide_consistency(
         return ConsistencyDecision(VALID)
     # An acyclic dependency graph proves serializability, so the order of the unread appends need not be searched.
     # Cycles through edges that this consistency model ignores, such as real-time edges, do not matter here.
-    serializable_model = consistency.SERIALIZABLE_BY_SUFFIX[query.suffix]
+    serializable_model = consistency_models.SERIALIZABLE_BY_SUFFIX[query.suffix]
     if findings.is_list_append and (
         query.cycle_kind == G2_ITEM or not _forbids_any_anomaly(serializable_model, counts)
     ):
@@ -166,7 +166,7 @@ def decide_consistency(
 
 
 def _forbids_any_anomaly(consistency_model: str, counts: dict[str, int]) -> bool:
-    return any(consistency.model_forbids_anomaly(consistency_model, kind) for kind in counts)
+    return any(consistency_models.model_forbids_anomaly(consistency_model, kind) for kind in counts)
 
 
 def _undecided_because_stronger_model_fails(
@@ -188,7 +188,7 @@ def build_verdict(
 ) -> Verdict:
     """Returns the verdict for the requested consistency model, with its explanation."""
     decision = decide_consistency(analysis, consistency_model, meter)
-    stronger_model = consistency.get_version_order_requirements(consistency_model).stronger_model
+    stronger_model = consistency_models.get_forbidden_cycle_kinds(consistency_model).stronger_model
     if decision.verdict == UNKNOWN and stronger_model and analysis.incomplete_reason is None:
         with contextlib.suppress(OutOfBudgetError):
             anomaly = find_visibility_anomaly(analysis.findings, analysis.cycles, consistency_model, meter)
@@ -198,13 +198,13 @@ def build_verdict(
     if decision.unorderable is not None:
         refutation = Refutation(analysis.findings, decision.unorderable, consistency_model, meter)
         analysis = TransactionAnalysis(analysis.findings, analysis.cycles, refutation=refutation)
-    if decision.verdict == INVALID and consistency.model_forbids_anomaly(consistency_model, rules.LOST_WRITE):
+    if decision.verdict == INVALID and consistency_models.model_forbids_anomaly(consistency_model, rules.LOST_WRITE):
         lost_writes = find_lost_writes(analysis.findings, meter)
         if lost_writes:
             analysis.anomalies[lost_writes.kind] = lost_writes
 
     counts = analysis.anomaly_counts()
-    violations = [kind for kind in counts if consistency.model_forbids_anomaly(consistency_model, kind)]
+    violations = [kind for kind in counts if consistency_models.model_forbids_anomaly(consistency_model, kind)]
     holds = {VALID: True, INVALID: False}.get(decision.verdict)
     verdict = Verdict(
         verdict=decision.verdict,
@@ -213,7 +213,11 @@ def build_verdict(
         way=ALGORITHM_NAME,
         operations=len(analysis.findings.table.operations),
         anomalies=_anomalies_to_json(analysis, violations),
-        consistency={"asked": consistency_model, "holds": holds, **consistency.classify_models_by_anomalies(counts)},
+        consistency={
+            "asked": consistency_model,
+            "holds": holds,
+            **consistency_models.classify_models_by_anomalies(counts),
+        },
     )
     if violations:
         _add_counterexample(verdict, analysis, violations, consistency_model)
@@ -274,7 +278,7 @@ def _explain_violations(
     """
     counts = analysis.anomaly_counts()
     summary = f"Not {consistency_model}: {_format_counts({kind: counts[kind] for kind in violations})}"
-    remaining_models = consistency.classify_models_by_anomalies(counts)["may_hold"]
+    remaining_models = consistency_models.classify_models_by_anomalies(counts)["may_hold"]
     if remaining_models:
         summary += f"; it may still be {', '.join(remaining_models)}"
     lines = [f"{summary}."]

@@ -29,7 +29,7 @@ import numpy as np
 from ..budget import BudgetMeter
 from . import numba_kernels
 from .graph import CsrGraph, DependencyGraph
-from .jit import compile_kernels_if_total_input_is_large, run_kernel
+from .jit import compile_kernels_if_total_input_is_large, run_interpreted_or_compiled
 from .numba_kernels import (
     AUXILIARY,
     BASE_ONLY,
@@ -243,10 +243,12 @@ def _find_realtime_starts(graph: DependencyGraph, kind: str) -> tuple[Ints, Ints
     columns = numba_kernels.GraphColumns(
         search_graph.first_edge, search_graph.target, search_graph.kind, np.zeros(0, np.int32), returned
     )
-    run_kernel(numba_kernels.find_earliest_reachable_completions, columns, order, base_edges, earliest, earliest_via_rw)
+    run_interpreted_or_compiled(
+        numba_kernels.find_earliest_reachable_completions, columns, order, base_edges, earliest, earliest_via_rw
+    )
     if kind == "G-single":
         # Run the loop again: `earliest_via_rw` is computed from `earliest`, which is complete only after one run.
-        run_kernel(
+        run_interpreted_or_compiled(
             numba_kernels.find_earliest_reachable_completions, columns, order, base_edges, earliest, earliest_via_rw
         )
         earliest = earliest_via_rw
@@ -427,7 +429,9 @@ class _PathFinder:
         counters[numba_kernels.EDGES_LEFT] = max_visits
         columns = numba_kernels.GraphColumns(graph.first_edge, graph.target, graph.kind, component, self.returned)
         endpoints = [column.astype(np.int64) for column in (starts, goals, limits)]
-        edge_count = run_kernel(numba_kernels.find_shortest_path, *endpoints, columns, rule, self._buffers)
+        edge_count = run_interpreted_or_compiled(
+            numba_kernels.find_shortest_path, *endpoints, columns, rule, self._buffers
+        )
         self.edges_visited = max_visits - int(counters[numba_kernels.EDGES_LEFT])
         return self._buffers.path[:edge_count][::-1].tolist(), int(counters[numba_kernels.BEST_START])
 

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from . import numba_kernels
-from .jit import run_kernel
+from .jit import run_interpreted_or_compiled
 from .transaction_table import NEVER, Ints, TransactionTable
 
 MIN_PAIRS_FOR_AUXILIARY_NODES = 256
@@ -128,7 +128,7 @@ class CsrGraph:
             columns = numba_kernels.GraphColumns(
                 self.first_edge, self.target, self.kind, component, np.zeros(0, np.int64)
             )
-            count = run_kernel(
+            count = run_interpreted_or_compiled(
                 numba_kernels.find_strongly_connected_components, columns, mask | numba_kernels.AUXILIARY, *buffers
             )
             self._components_by_mask[mask] = component, count

@@ -39,7 +39,7 @@ def compile_kernels_if_total_input_is_large(total_element_count: int) -> context
     return contextlib.nullcontext()
 
 
-def run_kernel(kernel: Callable[..., int], *arguments: Any) -> int:
+def run_interpreted_or_compiled(kernel: Callable[..., int], *arguments: Any) -> int:
     """Calls a kernel and returns its result.
 
     Each argument is a number, an array, or a named tuple of those. The kernel may modify the arrays in place.

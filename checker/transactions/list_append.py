@@ -17,7 +17,7 @@ import numpy.typing as npt
 from ..budget import BudgetMeter
 from . import numba_kernels
 from .inferred_dependencies import AnomalyExample, Findings, make_anomalous_read_example, make_lost_update_example
-from .jit import run_kernel
+from .jit import run_interpreted_or_compiled
 from .transaction_table import ABORTED, COMMITTED, INDETERMINATE, NEVER, READ, WRITE, Ints, TransactionTable
 from .version_order import VersionOrder, derive_assumed_version_order, report_cyclic_versions
 from .version_order_constraints import INITIAL, ExternalRead, OrderFacts, WriteOrder
@@ -42,7 +42,9 @@ class ListVersions:
         self.table = table
         key_count = len(table.keys)
         self.longest_read = np.full(key_count, -1, np.int64)
-        run_kernel(numba_kernels.find_longest_reads, table.kind, table.key, table.length, self.longest_read)
+        run_interpreted_or_compiled(
+            numba_kernels.find_longest_reads, table.kind, table.key, table.length, self.longest_read
+        )
         was_read = self.longest_read >= 0
         sizes = np.zeros(key_count, np.int64)
         sizes[was_read] = table.length[self.longest_read[was_read]]
@@ -57,7 +59,7 @@ class ListVersions:
         self._slots = np.full(1 << max(4, (2 * write_count).bit_length()), -1, np.int64)
         self.duplicate_appends = np.full(2, -1, np.int64)
         columns = table.kind, table.key, table.value, table.txn, table.status
-        run_kernel(numba_kernels.build_write_hash_table, *columns, self._slots, self.duplicate_appends)
+        run_interpreted_or_compiled(numba_kernels.build_write_hash_table, *columns, self._slots, self.duplicate_appends)
         self.writer = self.look_up_appends(self.key, self.value)
         self.position = np.full(len(table.kind), -1, np.int32)
         has_writer = self.writer >= 0
@@ -70,7 +72,7 @@ class ListVersions:
     def _mark_inconsistent_keys(self) -> None:
         table = self.table
         columns = table.kind, table.key, table.start, table.length, table.elements
-        run_kernel(numba_kernels.find_prefix_mismatches, *columns, self.longest_read, self.mismatch)
+        run_interpreted_or_compiled(numba_kernels.find_prefix_mismatches, *columns, self.longest_read, self.mismatch)
         self.is_consistent[table.key[self.mismatch >= 0]] = False
         # Detect duplicate elements. `position` stores one position per append, so a second occurrence differs from it.
         positions = np.flatnonzero(self.writer >= 0)
@@ -83,7 +85,7 @@ class ListVersions:
         """Returns, for each i, the index of the micro-operation that appended `values[i]` to `keys[i]`, or -1."""
         table = self.table
         appends = np.full(len(keys), -1, np.int64)
-        run_kernel(
+        run_interpreted_or_compiled(
             numba_kernels.look_up_writes, table.key, table.value, self._slots, keys.astype(np.int32), values, appends
         )
         return appends
@@ -153,7 +155,7 @@ def _check_within_transactions(versions: ListVersions) -> numba_kernels.Internal
     mops = numba_kernels.MopColumns(
         table.txn, table.kind, table.key, table.value, table.start, table.length, table.elements
     )
-    run_kernel(numba_kernels.check_internal_consistency, mops, offsets, output)
+    run_interpreted_or_compiled(numba_kernels.check_internal_consistency, mops, offsets, output)
     return output
 
 

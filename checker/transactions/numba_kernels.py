@@ -1,8 +1,8 @@
 """The inner loops of dependency inference and cycle search, written so that numba can compile them.
 
-`jit.run_kernel` runs each kernel as plain Python on small histories and compiles it for large ones, so the same source
-serves both. A kernel takes columns (on their own or grouped in named tuples), fills its output columns in place, and
-returns an integer.
+`jit.run_interpreted_or_compiled` runs each kernel as plain Python on small histories and compiles it for large ones, so
+the same source serves both. A kernel takes columns (on their own or grouped in named tuples), fills its output columns
+in place, and returns an integer.
 """
 
 from __future__ import annotations
@@ -306,7 +306,7 @@ def find_earliest_reachable_completions(
     return 0
 
 
-def advance_path_automaton(kind: int, state: int, mode: int, base_edges: int) -> int:
+def track_rw_edges_on_path(kind: int, state: int, mode: int, base_edges: int) -> int:
     """Checks whether a path may continue with an edge of type `kind`, under the limit that `mode` puts on rw edges.
 
     `state` is the path's flag (0 or 1) for its use of rw edges. Returns the new flag, or -1 if the edge is forbidden.
@@ -360,7 +360,7 @@ def find_shortest_path(
                 counters[EDGES_LEFT] -= graph.first_edge[node + 1] - graph.first_edge[node]
                 for edge in range(graph.first_edge[node], graph.first_edge[node + 1]):
                     target = graph.target[edge]
-                    state = advance_path_automaton(graph.kind[edge], entry & 1, rule.mode, rule.base_edges)
+                    state = track_rw_edges_on_path(graph.kind[edge], entry & 1, rule.mode, rule.base_edges)
                     successor = target * 2 + state
                     if state < 0 or graph.component[target] != graph.component[node] or visited[successor] == stamp:
                         continue

@@ -11,7 +11,7 @@ import itertools
 from typing import NamedTuple
 
 from ..budget import Budget, BudgetMeter
-from . import consistency, explain
+from . import consistency_models, explain
 from .cycles import Cycle, CycleReport, find_cycles
 from .graph import DependencyGraph, EdgeList
 from .inferred_dependencies import Findings
@@ -44,7 +44,7 @@ class Refutation:
     """
 
     def __init__(self, findings: Findings, facts: OrderFacts, consistency_model: str, meter: BudgetMeter) -> None:
-        query = consistency.get_version_order_requirements(consistency_model)
+        query = consistency_models.get_forbidden_cycle_kinds(consistency_model)
         # This proof is built only for consistency models whose verdict depends on the order of the writes.
         assert query.cycle_kind is not None
         core = minimize_transactions_without_valid_order(facts, query.cycle_kind, query.suffix, meter)
@@ -54,8 +54,10 @@ class Refutation:
         if len(self.txns) <= _MAX_TRANSACTIONS:
             self.proof = _build_proof(findings, core, consistency_model)
         anomalies = [step.cycle.kind for step in self.proof] or [query.cycle_kind + query.suffix]
-        kinds, suffixes = zip(*map(consistency.split_anomaly_name_suffix, anomalies), strict=True)
-        self.kind = max(kinds, key=consistency.CYCLE_KINDS.index) + max(suffixes, key=consistency.SUFFIXES.index)
+        kinds, suffixes = zip(*map(consistency_models.split_anomaly_name_suffix, anomalies), strict=True)
+        self.kind = max(kinds, key=consistency_models.CYCLE_KINDS.index) + max(
+            suffixes, key=consistency_models.SUFFIXES.index
+        )
 
     def summarize(self) -> str:
         keys = sorted({step.assumption.key for step in self.proof if step.assumption})
@@ -193,7 +195,9 @@ def _find_forbidden_cycle(findings: Findings, facts: OrderFacts, consistency_mod
     report = CycleReport()
     find_cycles(DependencyGraph(table, edges), committed, report, BudgetMeter(Budget(seconds=None, bytes=None)))
     cycles = [
-        cycle for kind, cycle in report.shortest.items() if consistency.model_forbids_anomaly(consistency_model, kind)
+        cycle
+        for kind, cycle in report.shortest.items()
+        if consistency_models.model_forbids_anomaly(consistency_model, kind)
     ]
     return min(cycles, key=lambda cycle: len(cycle.steps), default=None)
 

@@ -12,7 +12,8 @@ transaction must see once it has seen a write of another transaction:
 | causality-violation | any read saw, or that such a transaction had seen, and so on | causal consistency |
 
 Prefix consistency also forbids a long fork: snapshots that are not prefixes of one order of the commits. Update
-serializability forbids G-update, a cycle with at most one read-only transaction. `consistency.py` names the sources.
+serializability forbids G-update, a cycle with at most one read-only transaction. `consistency_models.py` names the
+sources.
 
 Only dependencies that hold in every order of the versions are used, so each finding is certain.
 """
@@ -25,7 +26,7 @@ from itertools import pairwise
 from typing import Any, NamedTuple
 
 from ..budget import BudgetMeter
-from . import consistency
+from . import consistency_models
 from .cycles import CycleReport
 from .inferred_dependencies import Anomaly, AnomalyExample, Findings, make_anomalous_read_example
 from .transaction_table import COMMITTED, NIL, READ, WRITE, TransactionTable
@@ -41,10 +42,10 @@ class _VisibilityRule(NamedTuple):
 
 
 _RULES = (
-    _VisibilityRule(consistency.OBSERVED_TXN_VANISHES, is_transitive=False, counts_later_reads=False),
-    _VisibilityRule(consistency.FRACTURED_READ, is_transitive=False, counts_later_reads=True),
-    _VisibilityRule(consistency.G_MONOTONIC, is_transitive=True, counts_later_reads=False),
-    _VisibilityRule(consistency.CAUSALITY_VIOLATION, is_transitive=True, counts_later_reads=True),
+    _VisibilityRule(consistency_models.OBSERVED_TXN_VANISHES, is_transitive=False, counts_later_reads=False),
+    _VisibilityRule(consistency_models.FRACTURED_READ, is_transitive=False, counts_later_reads=True),
+    _VisibilityRule(consistency_models.G_MONOTONIC, is_transitive=True, counts_later_reads=False),
+    _VisibilityRule(consistency_models.CAUSALITY_VIOLATION, is_transitive=True, counts_later_reads=True),
 )
 
 
@@ -60,20 +61,20 @@ def find_visibility_anomaly(
     findings: Findings, cycles: CycleReport, consistency_model: str, meter: BudgetMeter
 ) -> Anomaly | None:
     """Returns one anomaly that the consistency model forbids, if it finds any. May raise `OutOfBudgetError`."""
-    if consistency.model_forbids_anomaly(consistency_model, consistency.G_UPDATE):
+    if consistency_models.model_forbids_anomaly(consistency_model, consistency_models.G_UPDATE):
         example = _find_update_cycle(findings.table, cycles)
         if example:
-            return Anomaly(consistency.G_UPDATE, 1, [example])
+            return Anomaly(consistency_models.G_UPDATE, 1, [example])
     graph = _ReadsFromGraph(findings, meter)
     for rule in _RULES:
-        if consistency.model_forbids_anomaly(consistency_model, rule.anomaly):
+        if consistency_models.model_forbids_anomaly(consistency_model, rule.anomaly):
             example = graph.find_missed_write(rule)
             if example:
                 return Anomaly(rule.anomaly, 1, [example])
-    if consistency.model_forbids_anomaly(consistency_model, consistency.LONG_FORK):
+    if consistency_models.model_forbids_anomaly(consistency_model, consistency_models.LONG_FORK):
         example = graph.find_long_fork()
         if example:
-            return Anomaly(consistency.LONG_FORK, 1, [example])
+            return Anomaly(consistency_models.LONG_FORK, 1, [example])
     return None
 
 
@@ -81,7 +82,7 @@ def _find_update_cycle(table: TransactionTable, cycles: CycleReport) -> AnomalyE
     for kind, cycle in cycles.shortest.items():
         txns = [step.source for step in cycle.steps]
         read_only = [txn for txn in txns if _is_read_only(table, txn)]
-        if kind in consistency.CYCLE_KINDS and len(read_only) <= 1:
+        if kind in consistency_models.CYCLE_KINDS and len(read_only) <= 1:
             message = f"{_describe_transactions(table, txns)} form a {kind} cycle, and at most one of them only reads"
             return AnomalyExample(tuple(txns), message)
     return None

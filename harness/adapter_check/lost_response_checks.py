@@ -13,16 +13,16 @@ from collections.abc import Collection, Sequence
 from contextlib import nullcontext
 from typing import Any, NamedTuple
 
-from splitbrain.harness.adapter_check.basic_checks import NO_CACHING_ADVICE
-from splitbrain.harness.adapter_check.findings import FindingCollector
-from splitbrain.harness.adapter_check.fixture import CheckFixture, ClientResult, expected_read_result
-from splitbrain.harness.adapter_check.update_effect_probes import (
+from splitbrain.harness.adapter_check.cluster_test_fixture import CheckFixture, ClientResult, expected_read_result
+from splitbrain.harness.adapter_check.count_applied_updates import (
     PreparedUpdate,
     count_times_updates_applied,
     set_up_keys_for_test_updates,
     warm_up_connections,
 )
-from splitbrain.harness.adapters.return_values import format_value
+from splitbrain.harness.adapter_check.findings import FindingCollector
+from splitbrain.harness.adapter_check.register_and_list_checks import NO_CACHING_ADVICE
+from splitbrain.harness.adapters.validate_operation_results import format_value
 
 # A test with dropped responses starts with the shortest of these client timeouts. It is repeated with the next one if
 # the clients timed out before the check could observe and undo their updates.

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from splitbrain.harness.adapter_check.findings import FindingCollector
-from splitbrain.harness.adapter_check.fixture import (
+from splitbrain.harness.adapter_check.cluster_test_fixture import (
     POLL_INTERVAL_SECONDS,
     REPLICATION_TIMEOUT_SECONDS,
     CheckFixture,
     NoResponseError,
     expected_read_result,
 )
+from splitbrain.harness.adapter_check.findings import FindingCollector
 from splitbrain.harness.adapters.cluster_operator import MAINTENANCE_TIMEOUT_SECONDS
 from splitbrain.harness.adapters.loader import AdapterError, AdapterProgrammingError
-from splitbrain.harness.adapters.return_values import format_value
+from splitbrain.harness.adapters.validate_operation_results import format_value
 
 RECOVERY_TIMEOUT_SECONDS = 10.0  # A maintenance action may force an election, so reads can fail for this long.
 FIX_ACTION_ADVICE = "Fix the method, or remove it from `maintenance`"

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from itertools import permutations
 
-from splitbrain.harness.adapter_check.findings import FindingCollector
-from splitbrain.harness.adapter_check.fixture import (
+from splitbrain.harness.adapter_check.cluster_test_fixture import (
     REPLICATION_TIMEOUT_SECONDS,
     CheckFixture,
     ClientResult,
     NoResponseError,
 )
-from splitbrain.harness.adapter_check.update_effect_probes import (
+from splitbrain.harness.adapter_check.count_applied_updates import (
     PreparedUpdate,
     count_times_updates_applied,
     set_up_keys_for_test_updates,
     warm_up_connections,
 )
+from splitbrain.harness.adapter_check.findings import FindingCollector
 from splitbrain.harness.adapters.loader import AdapterError
 from splitbrain.harness.clusters.real_cluster import NodeNotServingError
 

@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from splitbrain.harness.adapters.http_connection import HttpConnection, ensure_parsed_headers
-from splitbrain.harness.adapters.renamed_member_aliases import alias_renamed_members, copy_attribute_to_alias
+from splitbrain.harness.adapters.deprecated_api_aliases import alias_renamed_members, copy_attribute_to_alias
+from splitbrain.harness.adapters.http_connection import HttpConnection, parse_headers_if_raw
 
 LINEARIZABLE = "linearizable"
 SEQUENTIAL = "sequential"
@@ -128,7 +128,7 @@ class System:
     means that the outcome is unknown. Only `NotDone` or a failed `connect` means that the operation did not take
     effect. Neither these methods nor the libraries that they call may retry a request.
 
-    Some methods and attributes also have an earlier name: see `renamed_member_aliases.py`.
+    Some methods and attributes also have an earlier name: see `deprecated_api_aliases.py`.
     """
 
     port: int = 8000
@@ -268,7 +268,7 @@ class HttpResponse:
     @cached_property
     def headers(self) -> Message:
         """The HTTP headers. Their names are case-insensitive."""
-        return ensure_parsed_headers(self._headers)
+        return parse_headers_if_raw(self._headers)
 
     @property
     def status(self) -> int:

@@ -24,7 +24,6 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from splitbrain.harness.adapters.adapter_call_thread_pool import CallThreads
-from splitbrain.harness.adapters.adapter_errors import is_programming_error
 from splitbrain.harness.adapters.api import (
     CasMismatch,
     Node,
@@ -38,14 +37,15 @@ from splitbrain.harness.adapters.api import (
     last_response_status,
     unchecked_error_status,
 )
-from splitbrain.harness.adapters.renamed_member_aliases import get_member_by_any_alias
-from splitbrain.harness.adapters.return_values import (
+from splitbrain.harness.adapters.deprecated_api_aliases import get_member_by_any_alias
+from splitbrain.harness.adapters.detect_adapter_bugs import is_programming_error
+from splitbrain.harness.adapters.locate_adapter_errors import find_adapter_line_of_thread, locate_error, locate_method
+from splitbrain.harness.adapters.validate_operation_results import (
     UNACKNOWLEDGED,
     find_result_error,
     normalize_result,
     normalize_value,
 )
-from splitbrain.harness.adapters.source_locations import find_adapter_line_of_thread, locate_error, locate_method
 from splitbrain.harness.cluster import STATUS_OK, STATUS_REJECTED, Completion, OperationAttempt, OperationRequest
 from splitbrain.harness.util.units import SECOND
 
@@ -73,7 +73,7 @@ READ_OPERATIONS = frozenset({"read", "elements", "read_pair", "members", "total"
 RECEIVE = "receive"
 OPERATIONS_WITH_RESULT = READ_OPERATIONS | {RECEIVE}
 NOT_FOUND_STATUSES = frozenset({404, 410})
-CALLER_LOCATIONS = ("client_threads.py:", "client_daemon.py:")  # These modules call the adapter's methods.
+CALLER_LOCATIONS = ("client_threads.py:", "client_process_main.py:")  # These modules call the adapter's methods.
 NON_AWAITABLE_TYPES = frozenset({type(None), bool, int, str, list})
 CONNECT_FAILED = "connect-failed"
 # UNNAMED_REDIRECT stands in for the leader's name if a node refuses a request without saying who the leader is.

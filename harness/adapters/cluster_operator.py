@@ -17,7 +17,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.adapters.return_values import normalize_value, to_storable_text
+from splitbrain.harness.adapters.validate_operation_results import normalize_value, stringify_bytes_and_big_ints
 
 OPERATOR_POLL_SECONDS = 0.05
 STATUS_TIMEOUT_SECONDS = 0.25
@@ -158,7 +158,7 @@ class ClusterOperator:
         state = self._call_adapter(node, "local_state", (), seconds)
         if not isinstance(state, dict):
             return None
-        return {str(to_storable_text(key)): normalize_value(value) for key, value in state.items()}
+        return {str(stringify_bytes_and_big_ints(key)): normalize_value(value) for key, value in state.items()}
 
     def arm_failpoint(self, node: str, point: str, act: str, nth: int) -> bool:
         """Makes a node crash, stall or fail the `nth` time it reaches a failpoint. Returns whether the node agreed."""

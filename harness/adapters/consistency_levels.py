@@ -53,14 +53,14 @@ def parse_consistency_model(text: str) -> str:
     return level
 
 
-def consistency_for_workload(store_consistency: str, workload: Workload) -> str:
+def choose_consistency_model_to_check(store_consistency: str, workload: Workload) -> str:
     """Returns the consistency model against which a workload's history is checked, given the store's guarantee."""
     if store_consistency in CONSISTENCY_MODELS or workload.model in TRANSACTION_MODELS:
         return store_consistency
     return SINGLE_OBJECT_GUARANTEES.get(store_consistency, STALE_READS)
 
 
-def workload_unsupported_reason(workload: Workload, consistency: str) -> str | None:
+def explain_why_workload_is_unsupported(workload: Workload, consistency: str) -> str | None:
     """Returns why a workload cannot test a store with this guarantee, or None if it can."""
     if consistency in CONSISTENCY_MODELS:
         return None

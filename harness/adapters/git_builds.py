@@ -18,7 +18,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.cache import cache_folder
+from splitbrain.harness.cache_directory import cache_folder
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import is_traversable_by_all_users, lock_folder

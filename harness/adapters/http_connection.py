@@ -43,7 +43,7 @@ class RawResponse(NamedTuple):
     will_close: bool
 
 
-def ensure_parsed_headers(headers: Message | bytes) -> Message:
+def parse_headers_if_raw(headers: Message | bytes) -> Message:
     if isinstance(headers, bytes):
         return parse_headers(io.BytesIO(headers))
     return headers

@@ -18,8 +18,8 @@ import tomllib
 from collections.abc import Callable
 from pathlib import Path
 
-from splitbrain.harness.bootstrap import extract_error_line, find_installers
-from splitbrain.harness.cache import cache_folder
+from splitbrain.harness.cache_directory import cache_folder
+from splitbrain.harness.set_up_virtualenv import extract_error_line, find_package_installers
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import rename_folder_unless_exists
 
@@ -61,7 +61,7 @@ def install_libraries(dependencies: list[str], needed_by: str, print_message: Lo
     print_message(f"installing {', '.join(dependencies)} for {needed_by}")
     error = "neither uv nor pip is installed"
     folder.parent.mkdir(parents=True, exist_ok=True)
-    for installer in find_installers(PROJECT_ROOT):
+    for installer in find_package_installers(PROJECT_ROOT):
         python_option = ["--python", sys.executable] if installer.is_uv else []
         with tempfile.TemporaryDirectory(prefix=".new-", dir=folder.parent) as temporary_folder:
             target = Path(temporary_folder, "libraries")

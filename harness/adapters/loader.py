@@ -21,22 +21,22 @@ from typing import Any, TypedDict, cast
 
 import msgspec
 
-from splitbrain.harness.adapters import optional_attributes
+from splitbrain.harness.adapters import validate_optional_attributes
 from splitbrain.harness.adapters.api import System
 from splitbrain.harness.adapters.declared_settings import parse_set_options, read_declared_settings
-from splitbrain.harness.adapters.randomized_settings import choose_setting_values, option_names
-from splitbrain.harness.adapters.renamed_member_aliases import (
+from splitbrain.harness.adapters.deprecated_api_aliases import (
     CURRENT_NAMES,
     EARLIER_NAMES,
     alias_renamed_members,
     get_member_by_any_alias,
     member_name_used_by_adapter,
 )
-from splitbrain.harness.adapters.source_locations import (
+from splitbrain.harness.adapters.locate_adapter_errors import (
     find_adapter_line_of_thread,
     format_error_with_location,
     locate_method,
 )
+from splitbrain.harness.adapters.randomized_settings import choose_random_setting_values, extract_option_names
 from splitbrain.harness.util.errors import UsageError
 
 SHIPPED_FOLDERS = frozenset(Path(__file__).resolve().with_name(name) for name in ("builtin", "maelstrom", "stores"))
@@ -169,7 +169,7 @@ def load_adapter(choice: AdapterChoice) -> System:
     return system
 
 
-def instantiate_for_build(system: System, choice: AdapterChoice) -> System:
+def create_adapter_for_other_build(system: System, choice: AdapterChoice) -> System:
     """Creates a second instance of an adapter's class, to start another version of the store in an upgrade test."""
     other_system = type(system)()
     _configure_adapter(other_system, choice)
@@ -281,7 +281,7 @@ def _list_public_methods(adapter_class: type[System]) -> set[str]:
         CURRENT_NAMES.get(name, name)
         for name, _ in inspect.getmembers(adapter_class, callable)
         # Detect a renamed method by its deprecated name. An old adapter may use the new name for an unrelated helper
-        # (see `renamed_member_aliases.py`).
+        # (see `deprecated_api_aliases.py`).
         if not name.startswith("_") and name not in EARLIER_NAMES
     }
     if _has_outdated_delete(adapter_class):
@@ -318,14 +318,16 @@ def _read_optional_declarations(system: System) -> _OptionalDeclarations:
     """Reads an adapter's optional attributes, such as `maintenance`. Raises `AdapterError` if one is invalid."""
     try:
         return {
-            "varied": optional_attributes.read_randomized_settings(system, read_declared_settings(type(system))),
-            "maintenance": optional_attributes.read_maintenance_actions(system),
-            "log_errors": optional_attributes.read_log_patterns(system, "log_errors"),
-            "log_ignore": optional_attributes.read_log_patterns(system, "log_ignore"),
-            "has_local_state": optional_attributes.has_method_taking_node(system, "local_state"),
-            "notes": optional_attributes.describe_ignored_attributes(system),
+            "varied": validate_optional_attributes.read_randomized_settings(
+                system, read_declared_settings(type(system))
+            ),
+            "maintenance": validate_optional_attributes.read_maintenance_actions(system),
+            "log_errors": validate_optional_attributes.read_log_patterns(system, "log_errors"),
+            "log_ignore": validate_optional_attributes.read_log_patterns(system, "log_ignore"),
+            "has_local_state": validate_optional_attributes.has_method_taking_node(system, "local_state"),
+            "notes": validate_optional_attributes.describe_ignored_attributes(system),
         }
-    except optional_attributes.DeclarationError as error:
+    except validate_optional_attributes.DeclarationError as error:
         raise AdapterError(f"{type(system).__name__}.{error}") from error
 
 
@@ -362,7 +364,7 @@ def _choose_varied_options(system: System, choice: AdapterChoice) -> tuple[str, 
     if choice.varied_options is not None:
         return choice.varied_options
     varied = _read_optional_declarations(system)["varied"]
-    return choose_setting_values(varied, choice.settings["seed"], option_names(choice.options))
+    return choose_random_setting_values(varied, choice.settings["seed"], extract_option_names(choice.options))
 
 
 def _list_source_files(adapter_file: Path) -> list[str]:

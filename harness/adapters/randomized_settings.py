@@ -10,7 +10,7 @@ from random import Random
 from typing import Any
 
 
-def choose_setting_values(
+def choose_random_setting_values(
     candidates_by_setting: Mapping[str, Sequence[Any]], seed: int, fixed_settings: Collection[str] = ()
 ) -> tuple[str, ...]:
     """Picks a value for each randomized setting, except those in `fixed_settings`. Returns NAME=VALUE strings.
@@ -37,5 +37,5 @@ def format_option(name: str, value: object) -> str:
     return f"{name}={value}"
 
 
-def option_names(options: Collection[str]) -> set[str]:
+def extract_option_names(options: Collection[str]) -> set[str]:
     return {option.partition("=")[0] for option in options}

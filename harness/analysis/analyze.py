@@ -7,7 +7,7 @@ the same `check_workload_history` on a run's folder. A history therefore gets th
 |---|---|
 | `history_findings.py` | histories that break the store's consistency model |
 | `raft/` | broken invariants of Raft |
-| `node_exits.py`, `node_logs.py` | nodes that exit by themselves, and errors in their logs |
+| `node_exits.py`, `scan_node_logs.py` | nodes that exit by themselves, and errors in their logs |
 | `liveness.py` | a healed cluster that does not serve |
 | `replica_comparison.py` | replicas that stay different |
 | `pass_criteria.py`, `resource_growth.py` | runs that have tested too little to pass |
@@ -24,12 +24,11 @@ from splitbrain.checker import Budget, History, Interrupted, Model, Verdict, che
 from splitbrain.harness.adapters.catalog import get_store_specific_checks
 from splitbrain.harness.adapters.store_specific_checks import ExtraCheck
 from splitbrain.harness.analysis.consistency import STEP_BUDGET, check_workload_history, promised_consistency
-from splitbrain.harness.analysis.corruption import corrupted_nodes
+from splitbrain.harness.analysis.corrupted_node_exemptions import corrupted_nodes
 from splitbrain.harness.analysis.findings import Finding, sort_root_causes_first, worst_outcome
 from splitbrain.harness.analysis.history_findings import findings_from_verdict
-from splitbrain.harness.analysis.liveness import final_read_findings
-from splitbrain.harness.analysis.node_exits import exit_findings
-from splitbrain.harness.analysis.node_logs import find_logged_errors
+from splitbrain.harness.analysis.liveness import findings_for_missing_final_reads
+from splitbrain.harness.analysis.node_exits import findings_for_node_exits
 from splitbrain.harness.analysis.pass_criteria import ADVICE_LOWER_RATE, PassCriterion, evaluate_pass_criteria
 from splitbrain.harness.analysis.raft.consensus_properties import (
     MINORITY_WRITE_RULE,
@@ -46,6 +45,7 @@ from splitbrain.harness.analysis.run_log import (
     is_membership_restored,
     started_faults,
 )
+from splitbrain.harness.analysis.scan_node_logs import find_logged_errors
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.power_cut import UNSYNCED_NAMES
 from splitbrain.harness.outcome import Check, Outcome
@@ -101,7 +101,7 @@ def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: No
         log.findings += disks.findings
     if ExtraCheck.MAJORITY_WRITES in extra_checks and (evidence := find_minority_write(log)):
         log.findings.append(Finding(Outcome.VIOLATION, Check.INVARIANT, MINORITY_WRITE_RULE, evidence=evidence))
-    log.findings += find_logged_errors(log, [*log.findings_of_checks(Check.ASSERTION), *exit_findings(log)])
+    log.findings += find_logged_errors(log, [*log.findings_of_checks(Check.ASSERTION), *findings_for_node_exits(log)])
 
     criteria = evaluate_pass_criteria(log)
     resources = None
@@ -169,7 +169,7 @@ def _collect_findings(
     """Gathers the findings of all checks, and sorts them by outcome with the worst first."""
     infrastructure_errors = log.findings_of_checks(Check.INFRASTRUCTURE_ERROR)
     liveness_failures = log.findings_of_checks(Check.LIVENESS)
-    exits = exit_findings(log)
+    exits = findings_for_node_exits(log)
 
     findings = _history_findings_by_time(log, verdicts)
     findings += log.findings_of_checks(Check.ASSERTION, Check.INVARIANT)
@@ -184,7 +184,7 @@ def _collect_findings(
     # A liveness failure counts only if the harness cannot have caused it.
     if not infrastructure_errors and not log.interrupted:
         findings += liveness_failures
-    findings += final_read_findings(log, exited_nodes={finding.node for finding in exits})
+    findings += findings_for_missing_final_reads(log, exited_nodes={finding.node for finding in exits})
 
     # A run that a failure ended early naturally misses its pass criteria. Only the failure is reported then.
     was_cut_short = (

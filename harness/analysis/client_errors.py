@@ -75,7 +75,7 @@ def most_frequent_errors(failed_operations: Iterable[FailedOperation]) -> list[C
     return top_errors
 
 
-def errors_to_show(errors: Iterable[ClientError], outcome: str) -> list[ClientError]:
+def select_client_errors_to_show(errors: Iterable[ClientError], outcome: str) -> list[ClientError]:
     """Returns the errors to show with an outcome.
 
     Faults cause errors in every run, so a pass shows only the programming errors of the adapter.

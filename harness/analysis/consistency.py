@@ -26,7 +26,7 @@ from splitbrain.harness.adapters.api import CONSISTENCY_MODELS
 from splitbrain.harness.adapters.consistency_levels import (
     TOTALLY_AVAILABLE_PREFIX,
     TRANSACTION_MODELS,
-    consistency_for_workload,
+    choose_consistency_model_to_check,
 )
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import is_read
@@ -60,7 +60,7 @@ def promised_consistency(workload: str, store_consistency: str) -> str:
     definition = WORKLOADS[workload]
     if definition.eventual:
         return EVENTUAL
-    return definition.promise or consistency_for_workload(store_consistency, definition)
+    return definition.promise or choose_consistency_model_to_check(store_consistency, definition)
 
 
 def check_workload_history(workload: str, events: Events, store_consistency: str, check: HistoryChecker) -> Verdict:

@@ -49,15 +49,15 @@ def violation_signatures(findings: Sequence[Finding]) -> tuple[str, ...]:
 def finding_signature(finding: Finding) -> str:
     """Returns the signature of a single finding, such as `stale-read/follower`."""
     if finding.check in {Check.INVARIANT, Check.HISTORY}:
-        parts = [canonical_rule(finding.rule), finding.part]
+        parts = [normalize_rule_name(finding.rule), finding.part]
     elif finding.check == Check.ASSERTION:
-        parts = [str(finding.check), mask_values(finding.rule)]
+        parts = [str(finding.check), mask_variable_parts(finding.rule)]
     else:
         parts = [str(finding.check), finding.rule, finding.part]
     return "/".join(part for part in parts if part)
 
 
-def canonical_rule(rule: str) -> str:
+def normalize_rule_name(rule: str) -> str:
     """Returns one shared name for rules that the same bug tends to break.
 
     For example, "prevote-quorum" becomes "vote-quorum".
@@ -65,7 +65,7 @@ def canonical_rule(rule: str) -> str:
     return CANONICAL_RULES.get(rule, rule)
 
 
-def mask_values(message: str) -> str:
+def mask_variable_parts(message: str) -> str:
     """Replaces the names, numbers and values in the message of an assertion with `#`, as they differ between runs."""
     # A message from an earlier run may be masked already. Its `#` signs become "0", so that the patterns for numbers
     # match them too.

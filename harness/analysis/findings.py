@@ -120,7 +120,7 @@ def worst_outcome(outcomes: Iterable[str]) -> Outcome:
     return min(map(Outcome, outcomes), key=OUTCOMES.index, default=Outcome.INCONCLUSIVE)
 
 
-def format_tally(outcomes: Iterable[str]) -> str:
+def format_outcome_counts(outcomes: Iterable[str]) -> str:
     """Returns text such as "1 violation, 8 pass", with the worst outcome first."""
     counts = Counter(outcomes)
     return ", ".join(f"{counts[outcome]} {outcome}" for outcome in Outcome if counts[outcome])
@@ -156,7 +156,7 @@ def _distance_from_root_cause(finding: Finding) -> tuple[int, int]:
     return 3, 0
 
 
-def broken_guarantees(findings: Iterable[Finding]) -> set[str]:
+def label_broken_guarantees(findings: Iterable[Finding]) -> set[str]:
     """Returns a coarse label for each violation, such as "not linearizable" or "not live".
 
     These labels are used to compare two builds of a store. They omit the workload, because chance decides which

@@ -1,7 +1,7 @@
 """Turns the checker's verdict on a history into findings: one for each distinct cause, with the most severe first.
 
 The most severe anomaly may come from a long-known bug, and hide a new one. So the other invalid keys are checked too,
-and stale reads are told apart by the role of the node that served them (`node_role.py`).
+and stale reads are told apart by the role of the node that served them (`stale_read_roles.py`).
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from splitbrain.harness.analysis.consistency import (
     promised_consistency,
 )
 from splitbrain.harness.analysis.findings import MISSED_UPDATE, Finding
-from splitbrain.harness.analysis.node_role import UNKNOWN_ROLE, NodeRoles, distinct_stale_read_causes
 from splitbrain.harness.analysis.pass_criteria import ADVICE_LOWER_RATE
 from splitbrain.harness.analysis.run_log import RunLog
+from splitbrain.harness.analysis.stale_read_roles import UNKNOWN_ROLE, NodeRoles, deduplicate_roles_by_root_cause
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.text import format_count
 from splitbrain.harness.util.units import SECOND
@@ -120,7 +120,7 @@ def _split_stale_reads_by_role(
     there is one. Each other finding quotes one stale read as an example.
     """
     read_roles = [roles.role_during(read.node, read.invocation["t"], read.end_ns) for read in stale_reads]
-    for index, role in enumerate(distinct_stale_read_causes(read_roles or [UNKNOWN_ROLE])):
+    for index, role in enumerate(deduplicate_roles_by_root_cause(read_roles or [UNKNOWN_ROLE])):
         if index == 0 and finding.evidence:
             yield msgspec.structs.replace(finding, part=role)
             continue

@@ -108,7 +108,9 @@ INVARIANT_REASON = re.compile(r"safety: (?P<rule>[a-z-]+): (?P<evidence>.*)", re
 # Current signatures with these prefixes quote a node's output. They contain spaces, but are not old messages.
 PREFIXES_THAT_QUOTE_NODES = ("assertion/", "exit/", "log/", "liveness/")
 RULE_NAME = re.compile(r"[a-z]+(?:-[a-z]+)*")
-NUMBER_OR_ELLIPSIS = re.compile(r"[\d\u2026]+")  # Old signatures had an ellipsis where `mask_values` now puts "#".
+NUMBER_OR_ELLIPSIS = re.compile(
+    r"[\d\u2026]+"
+)  # Old signatures had an ellipsis where `mask_variable_parts` now puts "#".
 # This pattern matches an old message that ends with its cause, in the form "a node ...: <cause>".
 MESSAGE_WITH_CAUSE = re.compile(r"a node.*: \w", re.DOTALL)
 
@@ -119,7 +121,7 @@ def load_stored_findings(result: Any) -> list[Finding]:
     fields = result if is_json else msgspec.structs.asdict(result)
     if not fields.get("findings"):
         reasons = [str(reason) for reason in fields.get("reasons") or ()]
-        return parse_legacy_reasons(reasons, str(fields.get("outcome") or ""))
+        return parse_legacy_failure_messages(reasons, str(fields.get("outcome") or ""))
     findings = [
         finding if isinstance(finding, Finding) else msgspec.convert(finding, Finding) for finding in fields["findings"]
     ]
@@ -139,7 +141,7 @@ def _upgrade_lost_update_rule(finding: Finding) -> Finding:
     return finding
 
 
-def parse_legacy_reasons(reasons: Iterable[str], outcome: str = Outcome.INCONCLUSIVE) -> list[Finding]:
+def parse_legacy_failure_messages(reasons: Iterable[str], outcome: str = Outcome.INCONCLUSIVE) -> list[Finding]:
     """Converts the messages (`reasons`) that an old release stored for a run into findings.
 
     An unknown `outcome` counts as inconclusive. A run that never finished has such an outcome.

@@ -7,21 +7,21 @@ work: the same reads must have succeeded before, and must not raise programming 
 
 from __future__ import annotations
 
-from splitbrain.harness.adapters.adapter_errors import PROGRAMMING_ERROR_ADVICE
-from splitbrain.harness.analysis.corruption import corrupted_node_finding, corrupted_nodes
+from splitbrain.harness.adapters.detect_adapter_bugs import PROGRAMMING_ERROR_ADVICE
+from splitbrain.harness.analysis.corrupted_node_exemptions import corrupted_nodes, make_finding_for_corrupted_node
 from splitbrain.harness.analysis.error_signature import error_signature
-from splitbrain.harness.analysis.fault_history import describe_last_crash
 from splitbrain.harness.analysis.findings import Finding
-from splitbrain.harness.analysis.node_logs import find_error_of_unresponsive_node
 from splitbrain.harness.analysis.pass_criteria import MAX_HARNESS_STALL_NS
+from splitbrain.harness.analysis.past_fault_queries import describe_last_crash
 from splitbrain.harness.analysis.run_log import RunLog, started_faults
+from splitbrain.harness.analysis.scan_node_logs import find_error_of_unresponsive_node
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.text import format_count
 from splitbrain.workloads.catalog import WORKLOADS
 
 
-def final_read_findings(log: RunLog, exited_nodes: set[str]) -> list[Finding]:
+def findings_for_missing_final_reads(log: RunLog, exited_nodes: set[str]) -> list[Finding]:
     """Returns findings for the reads at the end of the run that got no response.
 
     Nodes in `exited_nodes` are already reported for their exit, so their silence needs no second finding.
@@ -40,7 +40,7 @@ def final_read_findings(log: RunLog, exited_nodes: set[str]) -> list[Finding]:
     is_more_than_corruption = bool(log.unread_keys and unresponsive & corrupted)
     if unresponsive and unresponsive <= exited_nodes | corrupted and not is_more_than_corruption:
         return [
-            corrupted_node_finding(node, [f"{node} runs, but does not serve"])
+            make_finding_for_corrupted_node(node, [f"{node} runs, but does not serve"])
             for node in sorted(unresponsive - exited_nodes)
         ]
     is_proved = _had_fair_chance_to_recover(log) and _has_adapter_worked_before(log)

@@ -13,21 +13,21 @@ import re
 
 from splitbrain.harness.adapters.catalog import get_store_specific_checks
 from splitbrain.harness.adapters.store_specific_checks import FailedAssertion
-from splitbrain.harness.analysis.corruption import corrupted_node_finding, corrupted_nodes
+from splitbrain.harness.analysis.corrupted_node_exemptions import corrupted_nodes, make_finding_for_corrupted_node
 from splitbrain.harness.analysis.error_signature import error_signature
-from splitbrain.harness.analysis.fault_history import (
+from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.analysis.past_fault_queries import (
     describe_faults_before,
     describe_last_crash,
     describe_lost_data,
     is_exit_justified_by_fault,
 )
-from splitbrain.harness.analysis.findings import Finding
-from splitbrain.harness.analysis.run_log import NodeExit, RunLog, last_crash_fault
+from splitbrain.harness.analysis.run_log import NodeExit, RunLog, find_last_crash_fault
 from splitbrain.harness.cluster import NodeEvent
 from splitbrain.harness.disk.crash_coverage import NodePhase
 from splitbrain.harness.faults.describe_crash import FIRST_START_ADVICE
+from splitbrain.harness.nodes.extract_node_errors import CRASH_LINE, summarize_node_output
 from splitbrain.harness.nodes.log_patterns import HOST_ERROR, NETWORK_ERROR
-from splitbrain.harness.nodes.node_output import CRASH_LINE, summarize_node_output
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.units import SECOND
 
@@ -55,7 +55,7 @@ def record_exit(log: RunLog, event: NodeEvent, now_ns: int) -> None:
             log.failed_starts[event.node] = node_exit
 
 
-def exit_findings(log: RunLog) -> list[Finding]:
+def findings_for_node_exits(log: RunLog) -> list[Finding]:
     """Returns a finding for each node that crashed while it served, or that exited and did not serve again."""
     unresponsive = {node for _, node in log.unresponsive_nodes}
     exits = {node: failed for node, failed in log.failed_starts.items() if node in unresponsive} | log.crashes
@@ -86,11 +86,11 @@ def _restarted_node_finding(log: RunLog, node: str, node_exit: NodeExit, *, stay
         lines += describe_lost_data(log, node, at_ns)
     if crash_description is None:
         lines += describe_faults_before(log, node, at_ns)
-    crash = last_crash_fault(log, node, at_ns)
+    crash = find_last_crash_fault(log, node, at_ns)
     if stayed_down and crash is not None and crash.parameters.get("phase") == NodePhase.FIRST_START:
         lines.append(FIRST_START_ADVICE)
     if node in corrupted_nodes(log, at_ns):
-        return corrupted_node_finding(node, lines, at_ns)
+        return make_finding_for_corrupted_node(node, lines, at_ns)
     signature = _exit_signature(node_exit)
     return Finding(Outcome.VIOLATION, Check.EXIT, part=signature, node=node, evidence="\n".join(lines), at_ns=at_ns)
 

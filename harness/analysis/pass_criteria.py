@@ -11,8 +11,8 @@ A run with a baseline, which is a period of load before the first fault, must me
 Chaos runs are short and have no baseline, and their faults wait for protocol events that may never happen. They pass if
 each workload had a success, at least one fault took effect, and the cluster recovered from every fault that started.
 
-During a run, `criteria_needing_longer_run` returns the criteria that more time can meet, and the loop extends the run
-for them. They are the same criteria as at the end of the run, so an extension never makes a pass easier.
+During a run, `find_criteria_needing_longer_run` returns the criteria that more time can meet, and the loop extends the
+run for them. They are the same criteria as at the end of the run, so an extension never makes a pass easier.
 """
 
 from __future__ import annotations
@@ -23,7 +23,11 @@ from collections.abc import Iterator
 
 import msgspec
 
-from splitbrain.harness.analysis.failover import LEADER_ISOLATING_KINDS, find_leader_isolation_period, isolates_leader
+from splitbrain.harness.analysis.detect_leader_failover import (
+    LEADER_ISOLATING_KINDS,
+    find_leader_isolation_period,
+    isolates_leader,
+)
 from splitbrain.harness.analysis.run_log import (
     RunLog,
     describe_fault_with_actual_target,
@@ -107,7 +111,7 @@ def _criteria_without_baseline(log: RunLog) -> list[PassCriterion]:
     return criteria
 
 
-def criteria_needing_longer_run(log: RunLog) -> dict[PassCriterion, str]:
+def find_criteria_needing_longer_run(log: RunLog) -> dict[PassCriterion, str]:
     """Returns the unmet criteria that a longer run can meet, each with the type of fault that it needs.
 
     Returns nothing if another criterion can no longer be met, because such a run is inconclusive anyway.

@@ -10,7 +10,7 @@ import msgspec
 from splitbrain.harness.analysis.pass_criteria import MIN_SUCCESSES_PER_KIND
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import CHAOS, Plan
-from splitbrain.harness.faults.catalog import fault_type_of
+from splitbrain.harness.faults.catalog import parse_fault_type_from_name
 from splitbrain.harness.faults.kill import KILL
 from splitbrain.harness.faults.schedule import generate_schedule
 from splitbrain.harness.util.text import join_with_and
@@ -59,4 +59,4 @@ def _fault_types_without_time(plan: Plan) -> list[str]:
     faults = generate_schedule(
         plan.seed, plan.faults, plan.node_ids, plan.baseline_ns, plan.faults_end_ns, plan.time_scale
     )
-    return sorted({fault_type_of(name) for name in plan.faults} - {fault.family for fault in faults})
+    return sorted({parse_fault_type_from_name(name) for name in plan.faults} - {fault.family for fault in faults})

@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.analysis.corruption import corrupted_nodes
+from splitbrain.harness.analysis.corrupted_node_exemptions import corrupted_nodes
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.run_log import RunLog, is_membership_restored
 from splitbrain.harness.outcome import Check, Outcome
@@ -32,7 +32,7 @@ Differences = dict[str, dict[str, str]]
 """For each key on which the replicas differ, the value at each node as JSON."""
 
 
-def comparable_nodes(log: RunLog, unhealed: Collection[str]) -> list[str]:
+def select_nodes_to_compare(log: RunLog, unhealed: Collection[str]) -> list[str]:
     """Returns the nodes that must hold the same data now. The list is empty until all faults have healed."""
     if unhealed or not is_membership_restored(log):
         return []

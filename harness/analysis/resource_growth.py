@@ -19,8 +19,8 @@ import msgspec
 from splitbrain.harness.analysis.pass_criteria import PassCriterion
 from splitbrain.harness.cluster import cluster_capabilities
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.faults.catalog import fault_type_of
-from splitbrain.harness.faults.snapshot import SHORT_LOG_LIMITS, SNAPSHOT
+from splitbrain.harness.faults.catalog import parse_fault_type_from_name
+from splitbrain.harness.faults.force_snapshot import SHORT_LOG_LIMITS, SNAPSHOT
 
 MIN_RUN_SECONDS = 120.0  # A shorter run says nothing about growth.
 MIN_SAMPLES_PER_THIRD_OF_RUN = 10
@@ -68,7 +68,7 @@ class ResourceCheck(msgspec.Struct, frozen=True):
 
 def needs_resource_check(plan: Plan) -> bool:
     """Returns whether the run must check that the nodes' memory and disk usage stay bounded."""
-    has_snapshots = SNAPSHOT.name in map(fault_type_of, plan.faults)
+    has_snapshots = SNAPSHOT.name in map(parse_fault_type_from_name, plan.faults)
     return cluster_capabilities(plan.cluster).measures_resources and has_snapshots and plan.seconds >= MIN_RUN_SECONDS
 
 

@@ -15,14 +15,14 @@ import msgspec
 
 from splitbrain.harness.analysis.client_errors import FailedOperation
 from splitbrain.harness.analysis.findings import NODE_FAILURE_CHECKS, Finding
-from splitbrain.harness.analysis.raft.events import EventSource
+from splitbrain.harness.analysis.raft.read_event_logs import EventSource
 from splitbrain.harness.cluster import ClusterCapabilities, Fault, FaultProgress, Trigger, cluster_capabilities
 from splitbrain.harness.config.plan import CHAOS, Plan
 from splitbrain.harness.disk.crash_coverage import CrashAttempt, PointSummary
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES, describe_fault, fault_type_of
+from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES, describe_fault, parse_fault_type_from_name
 from splitbrain.harness.faults.crash import CRASH
-from splitbrain.harness.nodes.node_output import OutputSpan
+from splitbrain.harness.nodes.extract_node_errors import OutputSpan
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.workloads.catalog import WORKLOADS
 
@@ -180,7 +180,7 @@ def create_run_log(plan: Plan, faults: tuple[Fault, ...], periods: tuple[int, in
     if CHAOS in plan.faults:
         fault_types = tuple(sorted({fault.family for fault in faults}))
     else:
-        fault_types = tuple(dict.fromkeys(map(fault_type_of, plan.faults)))
+        fault_types = tuple(dict.fromkeys(map(parse_fault_type_from_name, plan.faults)))
     return RunLog(
         plan=plan,
         schedule=faults,
@@ -191,7 +191,7 @@ def create_run_log(plan: Plan, faults: tuple[Fault, ...], periods: tuple[int, in
     )
 
 
-def actual_fault_schedule(log: RunLog) -> tuple[Fault, ...]:
+def schedule_with_actual_fault_times(log: RunLog) -> tuple[Fault, ...]:
     """Returns the schedule that repeats the run. If faults were delayed, it has the times that they really had."""
     if not log.faults_delayed:
         return log.schedule
@@ -218,7 +218,7 @@ def describe_fault_with_actual_target(log: RunLog, fault: Fault) -> str:
     return describe_fault(fault, has_leader=log.plan.has_leader, leader_substitute=resolved.get("stands_in_for_leader"))
 
 
-def last_crash_fault(log: RunLog, node: str, until_ns: float = math.inf) -> Fault | None:
+def find_last_crash_fault(log: RunLog, node: str, until_ns: float = math.inf) -> Fault | None:
     """Returns the latest `crash` fault that killed the node at a file system call.
 
     Returns None if there is none, or if another type of fault has affected the node since.
@@ -234,7 +234,7 @@ def last_crash_fault(log: RunLog, node: str, until_ns: float = math.inf) -> Faul
     return None
 
 
-def is_responsive(log: RunLog, now_ns: int, grace_ns: int = 0) -> bool:
+def has_served_since_last_heal(log: RunLog, now_ns: int, grace_ns: int = 0) -> bool:
     """Returns whether any operation has succeeded since the last fault was healed.
 
     For the first `grace_ns` after that heal, the result is always True.
@@ -266,7 +266,7 @@ def started_faults(log: RunLog) -> list[Fault]:
     return [fault for fault in log.schedule if fault.id not in not_reached_ids]
 
 
-def unhealed_nodes(log: RunLog, unrecovered_faults: Collection[str]) -> frozenset[str]:
+def find_nodes_with_unhealed_faults(log: RunLog, unrecovered_faults: Collection[str]) -> frozenset[str]:
     """Returns the nodes that may still suffer from a fault, because it is active or not confirmed as healed."""
     failed_phases = {FaultPhase.HEAL_FAILED, FaultPhase.HEAL_UNCONFIRMED}
     fault_ids = {*unrecovered_faults, *(step.fault for step in log.fault_steps if step.phase in failed_phases)}

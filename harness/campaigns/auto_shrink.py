@@ -6,9 +6,9 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from splitbrain.harness.campaigns.aggregate import FailureExample, FailureGroup
+from splitbrain.harness.campaigns.aggregate_results import FailureExample, FailureGroup
+from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.failure_groups import GroupStatus
-from splitbrain.harness.campaigns.report import CampaignReport
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.driver.scenario import decode_scenario, encode_scenario
 from splitbrain.harness.failures.shrink_sim import shrink_simulated_run

@@ -15,7 +15,7 @@ import msgspec
 from splitbrain.harness.campaigns.bayesian_bisect import CommitPosterior
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.failures.replay import ReplayStatistics, replay_on_real_cluster, replay_with_varied_timing
-from splitbrain.harness.failures.replay_source import ReplaySource
+from splitbrain.harness.failures.replay_scenario_loader import ReplaySource
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
 from splitbrain.harness.util.text import format_count

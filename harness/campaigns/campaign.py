@@ -2,7 +2,7 @@
 
 `config.py` reads the campaign's file. `matrix.py` expands it into "cells": configurations, each with its seeds.
 `campaign_folder.py` creates or resumes the results folder. `job_dispatcher.py` takes jobs from `scheduler.py`, has an
-executor run them, appends the results to the journal (`journal.py`), and counts them (`aggregate.py`).
+executor run them, appends the results to the journal (`journal.py`), and counts them (`aggregate_results.py`).
 
 Outcomes are final: only a run that says nothing about the store is ever repeated.
 """
@@ -18,35 +18,35 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.harness.adapters.builtin.builds import PROJECT_ROOT, source_digest
+from splitbrain.harness.adapters.builtin.resolve_node_builds import PROJECT_ROOT, hash_source_files
 from splitbrain.harness.adapters.catalog import compute_store_digest
 from splitbrain.harness.analysis.failure_signature import violation_signatures
 from splitbrain.harness.campaigns.auto_shrink import shrink_new_failures
 from splitbrain.harness.campaigns.campaign_folder import open_campaign_folder
-from splitbrain.harness.campaigns.compare.run import (
+from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
+from splitbrain.harness.campaigns.compare.run_both_builds import (
     ComparisonSpec,
     compare_builds,
-    parse_limits,
+    parse_performance_limits,
     prepare_comparison_plan,
     should_alternate_load_between_builds,
 )
 from splitbrain.harness.campaigns.config import Campaign, parse_duration_seconds
-from splitbrain.harness.campaigns.executors.local import LocalProcessPool, WorkerPool
+from splitbrain.harness.campaigns.delete_old_runs import delete_expired_runs
+from splitbrain.harness.campaigns.executors.local_process_pool import LocalProcessPool, WorkerPool
 from splitbrain.harness.campaigns.failure_groups import COMPARISONS_FOLDER
 from splitbrain.harness.campaigns.job_dispatcher import JobDispatcher
 from splitbrain.harness.campaigns.journal import write_campaign_metadata
 from splitbrain.harness.campaigns.known_failures import (
     TriageStatus,
-    find_misspelled_signatures,
-    lookup_known_status,
+    find_typos_in_known_failures,
+    lookup_failure_triage_status,
     read_known_failures,
 )
-from splitbrain.harness.campaigns.matrix import Cell, expand_campaign, format_matrix_cell_label
-from splitbrain.harness.campaigns.output.files import write_campaign_outputs
-from splitbrain.harness.campaigns.report import CampaignReport
-from splitbrain.harness.campaigns.retention import delete_expired_runs
+from splitbrain.harness.campaigns.matrix import Cell, expand_campaign, format_campaign_configuration_label
+from splitbrain.harness.campaigns.output.write_campaign_reports import write_campaign_outputs
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.config.fd_budget import require_file_descriptors
+from splitbrain.harness.config.check_open_file_limit import require_file_descriptors
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.run_dir import ResultsWriteError, require_writable_results_dir
 from splitbrain.harness.runner.run_result import RunResult
@@ -100,7 +100,7 @@ def run_campaign(
 
 def _warn_about_referenced_files(campaign: Campaign, file: Path, progress: ProgressReporter) -> None:
     """Reports problems with the files of known failures and of regressions, before the campaign starts."""
-    for warning in find_misspelled_signatures(read_known_failures(file.parent / campaign.known)):
+    for warning in find_typos_in_known_failures(read_known_failures(file.parent / campaign.known)):
         progress.print_message(warning)
     regressions_file = file.parent / campaign.regressions
     if campaign.regressions and not regressions_file.exists():
@@ -133,7 +133,7 @@ def _build_comparison_spec(cell: Cell, folder: Path) -> ComparisonSpec:
     """Returns the settings for comparing a configuration's build (B) with its baseline (A), which `against` names."""
     rate = 0.0 if should_alternate_load_between_builds(cell.plan) else cell.plan.rate
     plan = replace(cell.plan, seconds=0.0, rate=rate, block=1, out=str(folder / COMPARISONS_FOLDER))
-    return ComparisonSpec(plan, cell.against, cell.plan.build, limits=parse_limits(cell.limit))
+    return ComparisonSpec(plan, cell.against, cell.plan.build, limits=parse_performance_limits(cell.limit))
 
 
 def _run_comparisons(report: CampaignReport, progress: ProgressReporter) -> CampaignReport:
@@ -144,12 +144,16 @@ def _run_comparisons(report: CampaignReport, progress: ProgressReporter) -> Camp
 
     def find_new_signatures(cell_index: int, run: RunResult) -> list[str]:
         signatures = [report.results.qualify_signature(cell_index, name) for name in violation_signatures(run.findings)]
-        return [name for name in signatures if lookup_known_status(report.known, name, run.build) != TriageStatus.KNOWN]
+        return [
+            name
+            for name in signatures
+            if lookup_failure_triage_status(report.known, name, run.build) != TriageStatus.KNOWN
+        ]
 
     for cell_index, cell in enumerate(report.metadata.cells):
         if not cell.against:
             continue
-        progress.print_message(f"comparing {format_matrix_cell_label(cell.plan)} with {cell.against}")
+        progress.print_message(f"comparing {format_campaign_configuration_label(cell.plan)} with {cell.against}")
         unfinished = replace(report, ended=False)
         try:
             write_campaign_outputs(unfinished)
@@ -176,5 +180,5 @@ def _compute_campaign_digest(cells: Sequence[Cell], progress: ProgressReporter) 
         store_digests.append((system, build, cluster, options, store_digest))
     for cell in cells:
         require_file_descriptors(cell.plan)
-    content = msgspec.json.encode([cells, store_digests, source_digest(PROJECT_ROOT, HASHED_PACKAGES)])
+    content = msgspec.json.encode([cells, store_digests, hash_source_files(PROJECT_ROOT, HASHED_PACKAGES)])
     return hashlib.sha256(content).hexdigest()[:16]

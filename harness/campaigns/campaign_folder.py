@@ -12,7 +12,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from splitbrain.harness.adapters.builtin.builds import working_tree_state
+from splitbrain.harness.adapters.builtin.resolve_node_builds import read_git_revision_and_dirty_flag
 from splitbrain.harness.campaigns.config import Campaign, parse_duration_seconds
 from splitbrain.harness.campaigns.failure_groups import METADATA_FILE
 from splitbrain.harness.campaigns.journal import (
@@ -53,7 +53,7 @@ def open_campaign_folder(
     folder = create_unique_folder(out / f"{campaign.name}-{now:%Y%m%dT%H%M%SZ-%f}")
     locks.enter_context(lock_folder(folder, wait=False))
     cells = expand_campaign(campaign, file, folder.name)
-    working_tree = working_tree_state()
+    working_tree = read_git_revision_and_dirty_flag()
     metadata = CampaignMetadata(
         version=METADATA_VERSION,
         campaign=campaign.name,

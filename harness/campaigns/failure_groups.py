@@ -14,8 +14,8 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.legacy_results import upgrade_signature, upgrade_signatures
-from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus, lookup_known_status
-from splitbrain.harness.reports.format_findings import describe_signature
+from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus, lookup_failure_triage_status
+from splitbrain.harness.reports.format_findings import describe_failure_signature
 from splitbrain.harness.util.stats import Estimate
 
 METADATA_FILE = "campaign.json"
@@ -81,8 +81,8 @@ class GroupSummary(msgspec.Struct, frozen=True):
     def title(self) -> str:
         """Returns a readable name for the failure, with the faults that were active when it occurred."""
         if not self.active_faults:
-            return describe_signature(self.signature)
-        return f"{describe_signature(self.signature)}, during {' and '.join(self.active_faults)}"
+            return describe_failure_signature(self.signature)
+        return f"{describe_failure_signature(self.signature)}, during {' and '.join(self.active_faults)}"
 
     @property
     def all_signatures(self) -> list[str]:
@@ -125,7 +125,7 @@ def classify_failure_as_new_or_known(
     The group is known only if the list of known failures has all of its signatures (symptoms). Otherwise it is new,
     even if its cause is probably known.
     """
-    statuses = {lookup_known_status(known, signature, build) for build, signature in build_signatures}
+    statuses = {lookup_failure_triage_status(known, signature, build) for build, signature in build_signatures}
     if TriageStatus.FIXED in statuses:
         return GroupStatus.BACK
     if None in statuses:
@@ -138,7 +138,8 @@ def join_known_failure_notes(known: Sequence[KnownFailure], build_signatures: Se
     notes = [
         entry.note
         for entry in known
-        if entry.note and any(lookup_known_status([entry], signature, build) for build, signature in build_signatures)
+        if entry.note
+        and any(lookup_failure_triage_status([entry], signature, build) for build, signature in build_signatures)
     ]
     return "; ".join(dict.fromkeys(notes))
 
@@ -154,7 +155,7 @@ def list_campaign_folders(results: Path, name: str) -> list[Path]:
     return sorted(folders, key=lambda path: [int(part) for part in re.findall(r"\d+", path.name.removeprefix(name))])
 
 
-def read_earlier_summaries(folder: Path, name: str) -> Iterator[CampaignSummary]:
+def read_earlier_campaign_summaries(folder: Path, name: str) -> Iterator[CampaignSummary]:
     """Yields the summaries of the campaigns with this name that started before `folder`, the newest one first."""
     folder_names = [path.name for path in list_campaign_folders(folder.parent, name)]
     earlier_names = folder_names[: folder_names.index(folder.name)]

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from splitbrain.harness.campaigns.aggregate import CampaignResults
+from splitbrain.harness.campaigns.aggregate_results import CampaignResults
 from splitbrain.harness.disk.crash_coverage import NodePhase, PointSummary
 from splitbrain.harness.reports.fault_coverage_grid import CoverageMap, build_fault_coverage_grid
 from splitbrain.harness.runner.run_result import RunResult
@@ -16,7 +16,7 @@ from splitbrain.harness.search.search_history import SearchTotals
 from splitbrain.harness.util.text import format_count
 
 
-def coverage_by_store(results: CampaignResults) -> dict[str, CoverageMap]:
+def sum_fault_coverage_by_store(results: CampaignResults) -> dict[str, CoverageMap]:
     """Maps names such as "etcd, 3 nodes" to the faults and crash points that the campaign has tried on that store.
 
     Only runs with `--faults chaos` on real nodes record this information. Stores without such runs are left out.

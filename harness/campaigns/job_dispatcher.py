@@ -9,16 +9,16 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from splitbrain.harness.campaigns.aggregate import CampaignResults
+from splitbrain.harness.campaigns.aggregate_results import CampaignResults
+from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.config import Campaign
-from splitbrain.harness.campaigns.executors.local import POLL_TIMEOUT_SECONDS, WorkerPool
+from splitbrain.harness.campaigns.executors.local_process_pool import POLL_TIMEOUT_SECONDS, WorkerPool
 from splitbrain.harness.campaigns.jobs import Job, JobKey, JobResult, is_interrupted_without_violation
 from splitbrain.harness.campaigns.journal import CampaignMetadata, Journal, read_journal
 from splitbrain.harness.campaigns.known_failures import read_known_failures
-from splitbrain.harness.campaigns.matrix import Cell, format_matrix_cell_label
-from splitbrain.harness.campaigns.output.files import write_campaign_outputs
-from splitbrain.harness.campaigns.report import CampaignReport
-from splitbrain.harness.campaigns.run_recovery import recover_unjournaled_runs
+from splitbrain.harness.campaigns.matrix import Cell, format_campaign_configuration_label
+from splitbrain.harness.campaigns.output.write_campaign_reports import write_campaign_outputs
+from splitbrain.harness.campaigns.run_recovery import recover_runs_missing_from_journal
 from splitbrain.harness.campaigns.scheduler import Scheduler, make_rerun_job
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.outcome import Outcome
@@ -150,7 +150,9 @@ class JobDispatcher:
         for result in read_journal(self._folder):
             self._count_job_result(result)
             finished_keys.add(result.key)
-        for result in recover_unjournaled_runs(self._folder, self._metadata.cells, self._progress, skip=finished_keys):
+        for result in recover_runs_missing_from_journal(
+            self._folder, self._metadata.cells, self._progress, skip=finished_keys
+        ):
             finished_keys.add(result.key)
             self._journal.append_result(result)
             self._count_job_result(result)
@@ -178,14 +180,18 @@ class JobDispatcher:
         if job.keeps_folder:
             number = self._restored_job_count + len(self._submitted_jobs)
             prefix = "again, for its report" if job.is_rerun else f"run {number}"
-            self._progress.print_message(f"{prefix}: {format_matrix_cell_label(job.plan)}, seed {job.plan.seed}")
+            self._progress.print_message(
+                f"{prefix}: {format_campaign_configuration_label(job.plan)}, seed {job.plan.seed}"
+            )
         self._pool.submit_job(job)
 
     def _record_or_retry_job(self, result: JobResult) -> None:
         job = self._submitted_jobs[result.key]
         if result.record.outcome == Outcome.INFRASTRUCTURE and not result.record.run:
             # The job's process may have died after it recorded a violation. A retry must not hide that violation.
-            recovered = recover_unjournaled_runs(self._folder, self._metadata.cells, self._progress, only=result.key)
+            recovered = recover_runs_missing_from_journal(
+                self._folder, self._metadata.cells, self._progress, only=result.key
+            )
             result = next(recovered, result)
         if is_interrupted_without_violation(result.record):
             # The job is not written to the journal, so it runs again when the campaign is resumed.
@@ -202,7 +208,7 @@ class JobDispatcher:
         self._count_job_result(result)
         self._journal.append_result(result)
         if job.keeps_folder:
-            run = f"{format_matrix_cell_label(job.plan)}, seed {job.plan.seed}"
+            run = f"{format_campaign_configuration_label(job.plan)}, seed {job.plan.seed}"
             self._progress.print_message(f"  {result.record.outcome}: {run}: {result.record.reasons[0]}")
 
     def _count_job_result(self, result: JobResult) -> None:

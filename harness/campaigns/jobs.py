@@ -18,7 +18,7 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.failure_signature import finding_signature, violation_signatures
-from splitbrain.harness.analysis.findings import Finding, format_tally
+from splitbrain.harness.analysis.findings import Finding, format_outcome_counts
 from splitbrain.harness.campaigns.seed_search import (
     combine_seed_outcomes,
     is_inconclusive_from_low_activity,
@@ -28,7 +28,7 @@ from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario
-from splitbrain.harness.failures.replay_source import load_replay_source
+from splitbrain.harness.failures.replay_scenario_loader import load_replay_source
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.format_findings import format_reason
 from splitbrain.harness.run_dir import ResultsWriteError
@@ -117,7 +117,7 @@ class JobResult(msgspec.Struct, frozen=True):
 PlanRunner = Callable[[Plan, ProgressReporter, list[str] | None], RunResult]
 
 
-def run_campaign_plan(plan: Plan, progress: ProgressReporter, argv: list[str] | None = None) -> RunResult:
+def run_test_for_campaign(plan: Plan, progress: ProgressReporter, argv: list[str] | None = None) -> RunResult:
     """Executes one run of a campaign.
 
     The run's files include a command that repeats it. That command writes its results outside the campaign's folder.
@@ -125,7 +125,7 @@ def run_campaign_plan(plan: Plan, progress: ProgressReporter, argv: list[str] | 
     return run_plan(plan, progress, argv, format_rerun_command_outside_campaign(plan))
 
 
-def run_comparison_plan(plan: Plan, progress: ProgressReporter, argv: list[str] | None = None) -> RunResult:
+def run_test_for_build_comparison(plan: Plan, progress: ProgressReporter, argv: list[str] | None = None) -> RunResult:
     """Runs the test on one of the two builds that are being compared.
 
     Fault selection normally prefers faults that earlier runs have not tried. That is turned off here, so that both
@@ -142,14 +142,14 @@ def run_scenario_file(file: str, plan: Plan, progress: ProgressReporter, argv: l
     return run_scenario(replace(scenario, plan=scenario_plan), progress, argv, command)
 
 
-def run_job(job: Job, runner: PlanRunner = run_campaign_plan) -> JobResult:
+def run_job(job: Job, runner: PlanRunner = run_test_for_campaign) -> JobResult:
     """Runs a job. Raises `ResultsWriteError` if results cannot be written. Other errors become the job's outcome."""
     if not job.keeps_folder:
         return _simulate_seeds_in_memory(job)
     if job.scenario:
         runner = partial(run_scenario_file, job.scenario)
     record = _run_plan_catching_errors(job.plan, runner)
-    rows = [to_seed_result(record)]
+    rows = [convert_run_to_seed_result(record)]
     variants = {}
     if job.plan.cluster == "sim" and not job.scenario and not job.is_rerun:
         variants = _find_variants_of_failures(job.plan, rows)
@@ -172,7 +172,7 @@ def _find_variants_of_failures(plan: Plan, rows: Sequence[SeedResult]) -> dict[s
 def count_failure_signatures_under_other_timings(scenario: Scenario, signature: str) -> dict[str, int]:
     """Simulates a failing scenario with other random timing, and counts how often each failure signature occurs.
 
-    One bug can break several rules, and chance decides which rule breaks first. `aggregate.cluster_failures_by_cause`
+    One bug can break several rules, and chance decides which rule breaks first. `cluster_failures_by_cause`
     uses these counts to recognize different symptoms of the same bug. The counts include the original signature.
     """
     counts = Counter([signature])
@@ -193,7 +193,7 @@ def _simulate_signatures_with_salt(scenario: Scenario, salt: int) -> tuple[str, 
     return violation_signatures(simulation.analysis.findings)
 
 
-def format_reasons_by_signature(findings: Sequence[Finding]) -> dict[str, str]:
+def format_one_message_per_violation_type(findings: Sequence[Finding]) -> dict[str, str]:
     """Maps each type of violation in a run, such as `stale-read/follower`, to a message that describes it.
 
     The most specific type comes first. If several findings have the same type, the first finding's message is used.
@@ -202,8 +202,8 @@ def format_reasons_by_signature(findings: Sequence[Finding]) -> dict[str, str]:
     return {signature: reasons[signature] for signature in violation_signatures(findings)}
 
 
-def to_seed_result(record: RunResult) -> SeedResult:
-    failure_reasons = format_reasons_by_signature(record.findings)
+def convert_run_to_seed_result(record: RunResult) -> SeedResult:
+    failure_reasons = format_one_message_per_violation_type(record.findings)
     other_reasons = [reason for reason in record.reasons if reason not in failure_reasons.values()]
     counts = record.operations
     return SeedResult(
@@ -226,13 +226,13 @@ def _run_plan_catching_errors(plan: Plan, runner: PlanRunner) -> RunResult:
     except ResultsWriteError:
         raise
     except (ClusterError, UsageError) as error:
-        return make_empty_result(plan, str(error))
+        return make_result_for_unstarted_run(plan, str(error))
     except Exception as error:
         logger.exception("a run of the campaign failed: %s, seed %s", plan.target_name, plan.seed)
-        return make_empty_result(plan, f"internal error: {type(error).__name__}: {error}")
+        return make_result_for_unstarted_run(plan, f"internal error: {type(error).__name__}: {error}")
 
 
-def make_empty_result(plan: Plan, reason: str, outcome: Outcome = Outcome.INFRASTRUCTURE) -> RunResult:
+def make_result_for_unstarted_run(plan: Plan, reason: str, outcome: Outcome = Outcome.INFRASTRUCTURE) -> RunResult:
     """Returns the result for a run that produced neither a history nor a folder."""
     return make_run_result(plan, outcome, [reason])
 
@@ -242,7 +242,7 @@ def _simulate_seeds_in_memory(job: Job) -> JobResult:
     started, coverage = time.monotonic(), Coverage()
     plan = replace(job.plan, block=1)
     records = simulate_seeds(plan, job.seeds, coverage, stop_at_violation=False)
-    rows = [to_seed_result(record) for record in records]
+    rows = [convert_run_to_seed_result(record) for record in records]
     for row in rows:
         row.reasons = row.reasons[: max(MAX_REASONS_PER_SEED, len(row.signatures))]
 
@@ -251,7 +251,7 @@ def _simulate_seeds_in_memory(job: Job) -> JobResult:
         summary.seed, summary.reasons = violation.seed, violation.reasons
         summary.failure, summary.findings = violation.failure, violation.findings
     else:
-        summary.reasons = [f"{format_count(len(rows), 'seed')} ({format_tally(row.outcome for row in rows)})"]
+        summary.reasons = [f"{format_count(len(rows), 'seed')} ({format_outcome_counts(row.outcome for row in rows)})"]
     summary.operations = {
         name: sum(row.operations[index] for row in rows) for index, name in enumerate(("ok", "fail", "info"))
     }

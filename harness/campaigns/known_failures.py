@@ -77,12 +77,12 @@ class _KnownFailuresFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True
     failure: tuple[KnownFailure, ...] = ()
 
 
-def compute_group_id(signature: str) -> str:
+def compute_failure_group_id(signature: str) -> str:
     """Returns a short hash of a failure signature. Users refer to a group of failures by this id in all campaigns."""
     return blake2b(signature.encode(), digest_size=3).hexdigest()
 
 
-def lookup_known_status(known: Sequence[KnownFailure], signature: str, build: str) -> TriageStatus | None:
+def lookup_failure_triage_status(known: Sequence[KnownFailure], signature: str, build: str) -> TriageStatus | None:
     """Returns whether the user has marked a failure as known or as fixed, or None if it is not listed.
 
     If a build with a planted bug is listed as known, all failures of that build count as known.
@@ -112,7 +112,7 @@ def read_known_failures(path: Path) -> tuple[KnownFailure, ...]:
         raise UsageError(f"{path} is not a list of known failures: {error}") from error
 
 
-def find_misspelled_signatures(known: Sequence[KnownFailure]) -> Iterator[str]:
+def find_typos_in_known_failures(known: Sequence[KnownFailure]) -> Iterator[str]:
     """Yields a warning for each likely typo in the list of known failures, such as a misspelled rule or node role."""
     for signature in sorted({signature for entry in known for signature in entry.signatures}):
         rule, _, role = signature.rpartition(": ")[2].partition("/")

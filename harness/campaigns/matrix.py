@@ -28,10 +28,10 @@ from splitbrain.harness.config.plan import (
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.rerun_command import describe_non_default_fields
 from splitbrain.harness.failures.portable_paths import rebase_file_paths
-from splitbrain.harness.failures.replay_source import load_replay_source
-from splitbrain.harness.faults.catalog import qualify_fault_name
+from splitbrain.harness.failures.replay_scenario_loader import load_replay_source
+from splitbrain.harness.faults.catalog import expand_short_fault_name
 from splitbrain.harness.run_dir import relative_to_cwd
-from splitbrain.harness.runner.git_revision_subprocess import is_other_git_revision
+from splitbrain.harness.runner.simulate_git_revision import differs_from_loaded_revision
 from splitbrain.harness.util.errors import UsageError
 
 MAX_JOBS = 100_000
@@ -69,7 +69,7 @@ class Cell(msgspec.Struct, frozen=True):
         A build from another git revision never runs in memory, because it needs a separate process.
         """
         has_many_seeds = self.fresh or self.plan.block > 1
-        return self.plan.cluster == "sim" and has_many_seeds and not is_other_git_revision(self.plan.build)
+        return self.plan.cluster == "sim" and has_many_seeds and not differs_from_loaded_revision(self.plan.build)
 
     @property
     def seeds_per_job(self) -> int:
@@ -132,7 +132,7 @@ def _reject_duplicate_runs(campaign_name: str, cells: Iterable[Cell]) -> None:
         for seed in seeds:
             if seed in earlier_seeds:
                 noun, duplicate = ("runs", "fresh seeds") if cell.fresh else ("run", f"seed {seed}")
-                label = format_matrix_cell_label(cell.plan)
+                label = format_campaign_configuration_label(cell.plan)
                 raise UsageError(f"the campaign {campaign_name} has the same {noun} twice: {label}, {duplicate}")
             earlier_seeds.add(seed)
 
@@ -182,7 +182,7 @@ def _expand_matrix(matrix: Matrix, base: Path) -> Iterator[Plan]:
         plan = Plan(
             system=rebase_file_paths(system, base, Path()),
             cluster=cluster,
-            faults=tuple(map(qualify_fault_name, _split_comma_list(faults))),
+            faults=tuple(map(expand_short_fault_name, _split_comma_list(faults))),
             block=matrix.block,
             build=build,
             options=tuple(filter(None, SETTINGS_SEPARATOR.split(options))),
@@ -228,7 +228,9 @@ def _make_cell_with_seeds(matrix: Matrix, plan: Plan, folder_name: str) -> Cell:
 
 
 def _derive_first_fresh_seed(folder_name: str, plan: Plan) -> int:
-    digest = hashlib.blake2b(f"{folder_name} {format_matrix_cell_label(plan)}".encode(), digest_size=8).digest()
+    digest = hashlib.blake2b(
+        f"{folder_name} {format_campaign_configuration_label(plan)}".encode(), digest_size=8
+    ).digest()
     return (int.from_bytes(digest) % 900_000 + 1) * MAX_FRESH_SEEDS
 
 
@@ -236,7 +238,7 @@ def _split_comma_list(text: str) -> tuple[str, ...]:
     return tuple(name.strip() for name in text.split(",") if name.strip() not in {"", "none"})
 
 
-def format_matrix_cell_label(plan: Plan) -> str:
+def format_campaign_configuration_label(plan: Plan) -> str:
     """Returns a short description of a campaign configuration, such as "current on local, register, kill"."""
     parts = [f"{plan.target_name} on {plan.cluster}"]
     # If the user chose no workloads, the store's adapter chooses them later, so the label cannot name them.

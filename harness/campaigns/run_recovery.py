@@ -12,9 +12,15 @@ from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.legacy_results import load_stored_findings
 from splitbrain.harness.analysis.run_log import RunLog, create_run_log
-from splitbrain.harness.campaigns.jobs import Job, JobKey, JobResult, is_interrupted_without_violation, to_seed_result
+from splitbrain.harness.campaigns.jobs import (
+    Job,
+    JobKey,
+    JobResult,
+    convert_run_to_seed_result,
+    is_interrupted_without_violation,
+)
 from splitbrain.harness.campaigns.matrix import Cell
-from splitbrain.harness.campaigns.scheduler import make_job_for_matrix_cell, make_rerun_job
+from splitbrain.harness.campaigns.scheduler import make_job_for_campaign_configuration, make_rerun_job
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_rerun_command_outside_campaign
@@ -65,7 +71,7 @@ def try_read_stored_run(path: Path) -> StoredRun | None:
         return None
 
 
-def recover_unjournaled_runs(
+def recover_runs_missing_from_journal(
     folder: Path,
     cells: tuple[Cell, ...],
     progress: ProgressReporter,
@@ -94,7 +100,7 @@ def recover_unjournaled_runs(
         if record is None or is_interrupted_without_violation(record) or record.outcome == Outcome.INFRASTRUCTURE:
             continue
         progress.print_message(f"{path.parent.name} was interrupted: {record.outcome}: {record.reasons[0]}")
-        yield JobResult(job.cell, job.number, record, [to_seed_result(record)], is_rerun=job.is_rerun)
+        yield JobResult(job.cell, job.number, record, [convert_run_to_seed_result(record)], is_rerun=job.is_rerun)
 
 
 def _find_job_of_run(cells: tuple[Cell, ...], stored: StoredRun) -> Job | None:
@@ -113,7 +119,7 @@ def _find_job_of_run(cells: tuple[Cell, ...], stored: StoredRun) -> Job | None:
         if cell.in_memory:
             return make_rerun_job(cell_index, cell, seed, "", "")
         if seed in cell.all_seeds:
-            return make_job_for_matrix_cell(cell_index, cell, cell.all_seeds.index(seed), "", "")
+            return make_job_for_campaign_configuration(cell_index, cell, cell.all_seeds.index(seed), "", "")
     return None
 
 

@@ -47,7 +47,7 @@ class Scheduler:
         index = min(candidates, key=self._compute_cell_priority)
         number = self._next_job_number[index]
         self._assigned_job_numbers[index].add(number)
-        return make_job_for_matrix_cell(index, self._cells[index], number, self._out, self._folder_name)
+        return make_job_for_campaign_configuration(index, self._cells[index], number, self._out, self._folder_name)
 
     def find_unfinished_cells(self) -> list[int]:
         """Returns the indexes of the campaign configurations that still have jobs to start."""
@@ -93,7 +93,9 @@ class Scheduler:
         )
 
 
-def make_job_for_matrix_cell(cell_index: int, cell: Cell, job_number: int, out: str, folder_name: str) -> Job:
+def make_job_for_campaign_configuration(
+    cell_index: int, cell: Cell, job_number: int, out: str, folder_name: str
+) -> Job:
     seeds = tuple(cell.select_seeds_of_job(job_number))
     plan = cell.make_plan_for_seed(seeds[0], out, folder_name)
     return Job(cell_index, job_number, plan, seeds, keeps_folder=not cell.in_memory, scenario=cell.scenario)

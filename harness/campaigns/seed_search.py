@@ -23,7 +23,7 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE, Finding, format_tally, worst_outcome
+from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE, Finding, format_outcome_counts, worst_outcome
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_run_command
 from splitbrain.harness.driver.scenario import generate_scenario
@@ -86,7 +86,7 @@ class SeedSearchResult(msgspec.Struct):
     @property
     def summary(self) -> str:
         """Returns one line with the number of seeds, their outcomes, and the speed of the simulation."""
-        tally = format_tally(record.outcome for record in self.runs)
+        tally = format_outcome_counts(record.outcome for record in self.runs)
         speed = self.simulated_seconds / self.wall_seconds if self.wall_seconds else 0.0
         summary = (
             f"{format_count(len(self.runs), 'seed')} in {self.wall_seconds:.1f} s ({tally}):"

@@ -8,9 +8,9 @@ import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from splitbrain.harness.adapters.client_pool import ClientProcesses
+from splitbrain.harness.adapters.client_process_pool import ClientProcesses
 from splitbrain.harness.clusters.cleanup_steps import CleanupStep
-from splitbrain.harness.disk.interface import Disks
+from splitbrain.harness.disk.disk_fault_interface import Disks
 from splitbrain.harness.net.interface import Network, ProcessHandle, ProcessStarter
 from splitbrain.harness.nodes.cluster_node import NodeProgram, NodeRuntime
 

@@ -19,9 +19,9 @@ from docker.errors import APIError
 from requests.exceptions import RequestException
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.clusters.container_process import ContainerProcess
 from splitbrain.harness.clusters.container_streams import STREAM_STDOUT, attach_to_container, read_stream_frames
 from splitbrain.harness.clusters.process_node import append_newline_if_missing
+from splitbrain.harness.clusters.signal_container_process import ContainerProcess
 from splitbrain.harness.containers.docker_engine import (
     NAME_PREFIX,
     DockerNetwork,
@@ -31,9 +31,9 @@ from splitbrain.harness.containers.docker_engine import (
     remove_container,
 )
 from splitbrain.harness.containers.images import Image
-from splitbrain.harness.disk.daemon_client import CONTAINER_LAUNCHER_FOLDER
+from splitbrain.harness.disk.syscall_interceptor_client import CONTAINER_LAUNCHER_FOLDER
 from splitbrain.harness.nodes.cluster_node import NodeProgram
-from splitbrain.harness.nodes.node_output import STDERR
+from splitbrain.harness.nodes.extract_node_errors import STDERR
 from splitbrain.harness.process import tree
 from splitbrain.harness.util.errors import HostError
 

@@ -16,14 +16,14 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.cache import cache_folder
+from splitbrain.harness.cache_directory import cache_folder
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.dev_cluster_tls import create_certificate_authority, issue_node_certificate
 from splitbrain.harness.clusters.process_node import ChildProcessStarter, ProcessNodeRuntime
 from splitbrain.harness.clusters.reap_orphans import reap_all_orphans
 from splitbrain.harness.net.interface import is_port_open
 from splitbrain.harness.nodes.cluster_node import EVENTS_FILE, ClusterNode, NodeProgram
-from splitbrain.harness.process.orphans import ProcessLedger, RecordedProcess, process_start_ticks
+from splitbrain.harness.process.clean_up_orphan_processes import ProcessLedger, RecordedProcess, read_process_start_time
 from splitbrain.harness.util.signals import defer_interrupts
 
 HOST = "127.0.0.1"
@@ -104,7 +104,7 @@ def read_dev_cluster_connection_info() -> DevClusterAccess:
         content = msgspec.json.decode(connection_info_path().read_bytes(), type=_AccessFile)
     except (FileNotFoundError, msgspec.DecodeError):
         return DevClusterAccess()
-    is_owner_alive = process_start_ticks(content.owner.pid) == content.owner.start_ticks
+    is_owner_alive = read_process_start_time(content.owner.pid) == content.owner.start_ticks
     return content.access if is_owner_alive else DevClusterAccess()
 
 
@@ -114,7 +114,7 @@ def write_connection_info_file(access: DevClusterAccess) -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
     # The access file contains the token, so only its owner may read it.
     path.touch(0o600)
-    owner = RecordedProcess(os.getpid(), process_start_ticks(os.getpid()), "playground")
+    owner = RecordedProcess(os.getpid(), read_process_start_time(os.getpid()), "playground")
     path.write_bytes(msgspec.json.encode(_AccessFile(access, owner)))
 
 
@@ -128,7 +128,7 @@ def _make_node_ids(node_count: int) -> list[str]:
     return [f"n{number}" for number in range(1, node_count + 1)]
 
 
-def find_joining_nodes(folder: Path, node_count: int) -> list[str]:
+def find_nodes_that_must_join(folder: Path, node_count: int) -> list[str]:
     """Returns the nodes that have no data although the folder holds the data of an existing cluster.
 
     Such nodes must wait until the existing cluster adds them. If they started as founders, they could elect a leader
@@ -197,7 +197,7 @@ def _build_node_configs(
     folder: Path, urls: dict[str, str], peer_ports: dict[str, int], *, secure: bool
 ) -> list[DevNodeConfig]:
     node_ids = tuple(urls)
-    joining_nodes = find_joining_nodes(folder, len(node_ids))
+    joining_nodes = find_nodes_that_must_join(folder, len(node_ids))
     peer_addresses = {node: f"{HOST}:{port}" for node, port in peer_ports.items()}
     return [
         DevNodeConfig(

@@ -19,13 +19,13 @@ from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.cleanup_steps import CleanupStep
 from splitbrain.harness.clusters.cluster_backend import ClusterBackend
+from splitbrain.harness.clusters.cluster_event_queue import ReportQueue
 from splitbrain.harness.clusters.container_node import ContainerNodeRuntime, ContainerSpec
-from splitbrain.harness.clusters.docker_sidecar import SidecarNetwork
-from splitbrain.harness.clusters.first_start_crash import FirstStart
+from splitbrain.harness.clusters.crash_during_first_boot import FirstStart
+from splitbrain.harness.clusters.network_sidecar_container import SidecarNetwork
 from splitbrain.harness.clusters.process_node import ChildProcessStarter
 from splitbrain.harness.clusters.real_cluster import RealCluster
 from splitbrain.harness.clusters.reap_orphans import reap_all_orphans, reap_docker_orphans
-from splitbrain.harness.clusters.report_queue import ReportQueue
 from splitbrain.harness.containers.docker_engine import (
     NAME_PREFIX,
     Engine,
@@ -39,22 +39,23 @@ from splitbrain.harness.containers.docker_engine import (
 )
 from splitbrain.harness.containers.images import Image, run_in_image
 from splitbrain.harness.containers.node_image import PROJECT_ROOT, ensure_node_image
-from splitbrain.harness.disk.daemon_client import DiskDaemonClient, wrap_in_container_launcher
-from splitbrain.harness.faults.catalog import any_needs_sync_tracking
+from splitbrain.harness.disk.syscall_interceptor_client import DiskDaemonClient, wrap_in_container_launcher
+from splitbrain.harness.faults.catalog import any_fault_needs_fsync_interception
 from splitbrain.harness.net.interface import FIRST_CLIENT_OCTET, ProcessHandle
 from splitbrain.harness.net.netns.bridge_network import BridgeNetwork
 from splitbrain.harness.nodes.cluster_node import NodeProgram, NodeRuntime
-from splitbrain.harness.process import init, setuid
-from splitbrain.harness.process.orphans import ProcessLedger
+from splitbrain.harness.process import node_init_process, setuid
+from splitbrain.harness.process.clean_up_orphan_processes import ProcessLedger
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.threads import map_in_threads
 
 PYTHON_PROBE_TIMEOUT_SECONDS = 20.0
-# A store's image does not contain the harness, so init.py and setuid.py are passed to `python -c` as source code.
-INIT_SOURCE = Path(init.__file__).read_text(encoding="utf-8")
+# A store's image does not contain the harness, so node_init_process.py and setuid.py are passed to `python -c` as
+# source code.
+INIT_SOURCE = Path(node_init_process.__file__).read_text(encoding="utf-8")
 SETUID_SOURCE = Path(setuid.__file__).read_text(encoding="utf-8")
-BIND_SOURCE_MODULE = "splitbrain.harness.net.proxy.bind_source"
+BIND_SOURCE_MODULE = "splitbrain.harness.net.proxy.force_source_ip"
 
 
 class DockerBackend(ClusterBackend):
@@ -247,7 +248,7 @@ def open_docker_cluster(
         backend.no_disks_reason = (
             f"the image {adapter.image.name} has no python3, which Splitbrain needs to observe the disks of its nodes"
         )
-    elif any_needs_sync_tracking(families):
+    elif any_fault_needs_fsync_interception(families):
         with (folder / "disks.log").open("ab") as daemon_log:
             backend.disks = DiskDaemonClient(daemon_log, reports.report_error)
     return RealCluster(node_ids, adapter, backend, reports, workers, first_start)

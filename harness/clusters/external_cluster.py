@@ -19,10 +19,10 @@ from splitbrain.harness.adapters.loader import AdapterError
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.cleanup_steps import CleanupStep, run_cleanup_steps
 from splitbrain.harness.clusters.cluster_backend import ClusterBackend
-from splitbrain.harness.clusters.first_start_crash import FirstStart
+from splitbrain.harness.clusters.cluster_event_queue import ReportQueue
+from splitbrain.harness.clusters.crash_during_first_boot import FirstStart
 from splitbrain.harness.clusters.process_node import ChildProcessStarter
 from splitbrain.harness.clusters.real_cluster import RealCluster
-from splitbrain.harness.clusters.report_queue import ReportQueue
 from splitbrain.harness.net.interface import FIRST_NODE_OCTET, AddressPair, Impairment, is_port_open
 from splitbrain.harness.nodes.cluster_node import NodeProgram, NodeRuntime
 from splitbrain.harness.util.errors import HostError

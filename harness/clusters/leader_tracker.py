@@ -6,9 +6,9 @@ import time
 from collections.abc import Collection
 from typing import Any
 
-from splitbrain.harness.adapters.client_daemon import NodeState
+from splitbrain.harness.adapters.client_process_main import NodeState
 from splitbrain.harness.cluster import LEADER_POLL_FAILED, ClusterReport, LeaderHistory, NodeEvent
-from splitbrain.harness.clusters.report_queue import ReportQueue
+from splitbrain.harness.clusters.cluster_event_queue import ReportQueue
 
 POLL_INTERVAL_SECONDS = 0.02
 # Every JSON line in a node's event file has these keys. They are not copied into `NodeEvent.fields`.

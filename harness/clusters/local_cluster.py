@@ -14,20 +14,20 @@ from typing import IO
 import msgspec
 
 from splitbrain.harness.adapters.catalog import PreparedAdapter
-from splitbrain.harness.cache import cache_folder
+from splitbrain.harness.cache_directory import cache_folder
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.cluster_backend import ClusterBackend
-from splitbrain.harness.clusters.first_start_crash import FirstStart
+from splitbrain.harness.clusters.cluster_event_queue import ReportQueue
+from splitbrain.harness.clusters.crash_during_first_boot import FirstStart
 from splitbrain.harness.clusters.process_node import ProcessNodeRuntime
 from splitbrain.harness.clusters.real_cluster import RealCluster
 from splitbrain.harness.clusters.reap_orphans import reap_all_orphans
-from splitbrain.harness.clusters.report_queue import ReportQueue
-from splitbrain.harness.disk.daemon_client import DiskDaemonClient
-from splitbrain.harness.faults.catalog import any_needs_sync_tracking
+from splitbrain.harness.disk.syscall_interceptor_client import DiskDaemonClient
+from splitbrain.harness.faults.catalog import any_fault_needs_fsync_interception
 from splitbrain.harness.net.local_network import LocalNetwork, NamespaceNetwork, ProxyNetwork
 from splitbrain.harness.nodes.cluster_node import NodeProgram, NodeRuntime
 from splitbrain.harness.process import setuid
-from splitbrain.harness.process.orphans import ProcessLedger, temp_folder_prefix
+from splitbrain.harness.process.clean_up_orphan_processes import ProcessLedger, temp_folder_prefix
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.files import is_traversable_by_all_users
 
@@ -161,7 +161,7 @@ def open_local_cluster(
         folder,
         reports,
         say,
-        needs_sync_tracking=any_needs_sync_tracking(families),
+        needs_sync_tracking=any_fault_needs_fsync_interception(families),
         # Only the built-in store writes Raft events, and it never drops root privileges. Any other store might.
         nodes_may_drop_root=not adapter.capabilities.events,
     )

@@ -16,9 +16,9 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.cluster import NodeEvent
-from splitbrain.harness.clusters.report_queue import ReportQueue
+from splitbrain.harness.clusters.cluster_event_queue import ReportQueue
 from splitbrain.harness.nodes.cluster_node import ClusterNode
-from splitbrain.harness.nodes.log_timestamps import LOG_TIMES_START_EVENT, LogSizeRecorder
+from splitbrain.harness.nodes.timestamp_log_lines import LOG_TIMES_START_EVENT, LogSizeRecorder
 
 # Event files are polled very often, so that a fault can start right after an event such as an election.
 EVENT_POLL_SECONDS = 0.001

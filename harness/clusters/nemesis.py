@@ -16,9 +16,9 @@ from splitbrain.harness.cluster import ClusterError, Fault, LeaderHistory
 from splitbrain.harness.containers.docker_engine import format_engine_error
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, list_links_affected_by_fault
-from splitbrain.harness.faults.context import FaultContext, FaultTargets
-from splitbrain.harness.faults.lifecycle import FaultLifecycle, FaultProgressCallback
+from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.targets import resolve_targets
+from splitbrain.harness.faults.track_inject_and_heal import FaultLifecycle, FaultProgressCallback
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.util.errors import HostError
 

@@ -19,12 +19,12 @@ from pathlib import Path
 from typing import IO
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.disk.daemon_client import DiskDaemonClient, wrap_in_seccomp_launcher
+from splitbrain.harness.disk.syscall_interceptor_client import DiskDaemonClient, wrap_in_seccomp_launcher
 from splitbrain.harness.net.interface import ProcessHandle, ProcessStarter
 from splitbrain.harness.nodes.cluster_node import NodeProgram
-from splitbrain.harness.nodes.node_output import STDERR
-from splitbrain.harness.process import init, pdeathsig, tree
-from splitbrain.harness.process.orphans import ProcessLedger
+from splitbrain.harness.nodes.extract_node_errors import STDERR
+from splitbrain.harness.process import node_init_process, pdeathsig, tree
+from splitbrain.harness.process.clean_up_orphan_processes import ProcessLedger
 from splitbrain.harness.util.errors import HostError
 
 EXIT_POLL_SECONDS = 0.002
@@ -77,7 +77,7 @@ class ProcessNodeRuntime:
             ):
                 self._process = self._starter.start(
                     program.address,
-                    (sys.executable, "-I", "-S", init.__file__, *command),
+                    (sys.executable, "-I", "-S", node_init_process.__file__, *command),
                     program.environment,
                     data_folder,
                     (stdin.fileno(), stdout.fileno(), stderr.fileno()),

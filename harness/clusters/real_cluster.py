@@ -16,8 +16,8 @@ import msgspec
 
 from splitbrain.harness.adapters.admin_method_calls import OperatorCalls
 from splitbrain.harness.adapters.catalog import PreparedAdapter
-from splitbrain.harness.adapters.client_daemon import NodeLocation
-from splitbrain.harness.adapters.client_pool import ClientProcesses
+from splitbrain.harness.adapters.client_process_main import NodeLocation
+from splitbrain.harness.adapters.client_process_pool import ClientProcesses
 from splitbrain.harness.adapters.loader import AdapterError
 from splitbrain.harness.cluster import (
     REAL_TIME,
@@ -30,20 +30,20 @@ from splitbrain.harness.cluster import (
     OperationRequest,
     UnsupportedFault,
 )
-from splitbrain.harness.clusters.classify_requests import is_update
+from splitbrain.harness.clusters.classify_read_or_update import is_update
 from splitbrain.harness.clusters.cleanup_steps import CleanupStep, run_cleanup_steps
 from splitbrain.harness.clusters.cluster_backend import ClusterBackend
-from splitbrain.harness.clusters.first_start_crash import FirstStart
+from splitbrain.harness.clusters.cluster_event_queue import ReportQueue
+from splitbrain.harness.clusters.crash_during_first_boot import FirstStart
 from splitbrain.harness.clusters.leader_tracker import LeaderTracker
 from splitbrain.harness.clusters.log_tailer import LogTailer
+from splitbrain.harness.clusters.monitor_node_readiness import PortMonitor
 from splitbrain.harness.clusters.nemesis import Nemesis
 from splitbrain.harness.clusters.node_supervisor import NodeSupervisor
-from splitbrain.harness.clusters.port_monitor import PortMonitor
-from splitbrain.harness.clusters.report_queue import ReportQueue
 from splitbrain.harness.clusters.resource_monitor import ResourceMonitor, ResourceSample
 from splitbrain.harness.containers.docker_engine import format_engine_error
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.context import FaultContext
+from splitbrain.harness.faults.cluster_access_for_faults import FaultContext
 from splitbrain.harness.net.interface import FIRST_CLIENT_OCTET, FIRST_NODE_OCTET, ProcessHandle
 from splitbrain.harness.net.partitions import PartitionTracker
 from splitbrain.harness.nodes.cluster_node import (
@@ -55,7 +55,7 @@ from splitbrain.harness.nodes.cluster_node import (
     NodeProgram,
     NodeRuntime,
 )
-from splitbrain.harness.nodes.node_output import STDOUT, summarize_node_output
+from splitbrain.harness.nodes.extract_node_errors import STDOUT, summarize_node_output
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.threads import map_in_threads

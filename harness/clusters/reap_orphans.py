@@ -20,10 +20,10 @@ from splitbrain.harness.containers.docker_engine import (
     remove_orphaned_resources,
 )
 from splitbrain.harness.net.netns.nftables import remove_orphaned_tables
-from splitbrain.harness.process.orphans import (
+from splitbrain.harness.process.clean_up_orphan_processes import (
     kill_orphaned_processes,
     remove_orphaned_temp_folders,
-    remove_process_list_files,
+    remove_pid_files,
 )
 
 
@@ -41,7 +41,7 @@ def reap_all_orphans() -> list[str]:
                 removed += reap_docker_orphans(engine)
         except ClusterError:
             return removed
-        remove_process_list_files(container_ledgers)
+        remove_pid_files(container_ledgers)
     return removed
 
 

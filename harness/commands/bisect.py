@@ -9,9 +9,15 @@ import typer
 
 from splitbrain.harness.adapters.catalog import list_store_commits
 from splitbrain.harness.campaigns.bisect import BisectResult, bisect_commits, make_commit_replayer
-from splitbrain.harness.commands.output import EXIT_INTERRUPTED, JsonOption, ResultsOption, print_json, print_plain
+from splitbrain.harness.commands.terminal_output import (
+    EXIT_INTERRUPTED,
+    JsonOption,
+    ResultsOption,
+    print_json,
+    print_plain,
+)
 from splitbrain.harness.config.plan import parse_cluster_type
-from splitbrain.harness.failures.replay_source import load_replay_source
+from splitbrain.harness.failures.replay_scenario_loader import load_replay_source
 from splitbrain.harness.failures.validate_scenario import require_builtin_store
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import make_progress_reporter

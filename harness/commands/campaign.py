@@ -12,14 +12,14 @@ import typer
 
 from splitbrain.harness.analysis.findings import EXIT_STATUS, worst_outcome
 from splitbrain.harness.campaigns.campaign import run_campaign
+from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, summarize_failure_groups
 from splitbrain.harness.campaigns.config import parse_duration_seconds, read_campaign
 from splitbrain.harness.campaigns.executors.dask import DaskPool
 from splitbrain.harness.campaigns.failure_groups import GroupStatus, GroupSummary
-from splitbrain.harness.campaigns.fault_coverage import coverage_by_store
+from splitbrain.harness.campaigns.fault_coverage import sum_fault_coverage_by_store
 from splitbrain.harness.campaigns.output.markdown import format_github_annotations
-from splitbrain.harness.campaigns.report import CampaignReport, summarize_groups
 from splitbrain.harness.campaigns.upload import check_destination_writable, upload_campaign
-from splitbrain.harness.commands.output import (
+from splitbrain.harness.commands.terminal_output import (
     JsonOption,
     ResultsOption,
     print_json,
@@ -88,7 +88,7 @@ def run_cli_command(
             pool = DaskPool(workers, results_folder, progress.print_message, timeout_seconds)
             cleanup.callback(pool.close)
         report = run_campaign(campaign, file, results_folder, progress, fresh=fresh, pool=pool)
-    groups = summarize_groups(report)
+    groups = summarize_failure_groups(report)
     outcome = report.outcome
     # An interrupted campaign is inconclusive, unless it has already found a new violation.
     if not report.ended and outcome != Outcome.VIOLATION:
@@ -134,7 +134,7 @@ def _print_campaign_summary(report: CampaignReport, groups: list[GroupSummary], 
         print_lines_with_label(group.status, f"{group.id}  {group.title}  ({format_count(group.runs, 'run')})")
     for comparison in report.comparisons:
         print_lines_with_label("compared", comparison.summary_line)
-    coverage_maps = coverage_by_store(report.results)
+    coverage_maps = sum_fault_coverage_by_store(report.results)
     print_lines_with_label(
         "coverage", *(f"{store}: {coverage_headline(coverage)}" for store, coverage in coverage_maps.items())
     )

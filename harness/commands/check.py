@@ -16,17 +16,17 @@ import typer
 from msgspec.structs import replace
 
 from splitbrain.checker import Budget, History, HistoryError, Interrupted, Model, ModelError, Verdict
-from splitbrain.checker.file_check import (
+from splitbrain.checker.check_history_file import (
+    add_ignored_input_from_original_file,
     check_file,
     parse_memory_size,
     read_history,
     recheck_whole_file,
     resolve_model,
-    update_verdict_from_original_history,
 )
 from splitbrain.checker.follow_growing_file import FollowOptions, follow_file
 from splitbrain.checker.formats.convert import rename_fields_reserved_by_harness
-from splitbrain.checker.formats.history_folders import list_unread_files
+from splitbrain.checker.formats.find_history_files import list_unread_files
 from splitbrain.checker.terminal_escaping import escape_single_line
 from splitbrain.harness.analysis.consistency import LINEARIZABLE, promised_consistency
 from splitbrain.harness.commands.check_options import (
@@ -62,7 +62,7 @@ from splitbrain.harness.commands.check_run_folder import (
     list_histories_to_check,
     recheck_history_with_run_settings,
 )
-from splitbrain.harness.commands.output import (
+from splitbrain.harness.commands.terminal_output import (
     JsonOption,
     print_json,
     print_lines_with_label,
@@ -242,7 +242,7 @@ def _check_several_histories(histories: list[HistoryToCheck], settings: CheckSet
 def _check_and_write_report(file: Path, settings: CheckSettings, out: Path) -> _FileCheckResult:
     """Imports a history into a new folder below `out`, checks it, and writes its report there."""
     # The report's libraries take a second to import, and most checks do not need them.
-    from splitbrain.harness.runner.imported_history import import_history, write_imported_report
+    from splitbrain.harness.runner.import_external_history import import_history, write_imported_report
 
     with _add_file_name_to_errors(file, settings):
         # The verdict comes from a converted copy, which lacks everything that the reader skipped. So the original is
@@ -280,7 +280,7 @@ def _check_converted_copy(copy: Path, file: Path, original: History, settings: C
     """Checks the converted copy of `file`, and makes the verdict and its warnings refer to the original."""
     result = _check_and_print_warnings(copy, replace(settings, format=copy.suffix[1:]), original_file=file)
     with _add_file_name_to_errors(file, settings):
-        update_verdict_from_original_history(
+        add_ignored_input_from_original_file(
             result.verdict, original, settings.budget, settings.initial_value, settings.model_options
         )
     for warning in original.warnings:

@@ -10,9 +10,9 @@ import msgspec
 import typer
 
 from splitbrain.checker import MODELS, Budget
-from splitbrain.checker.file_check import ORDERS, parse_initial_value, resolve_model
+from splitbrain.checker.check_history_file import ORDERS, parse_initial_value, resolve_model
 from splitbrain.checker.formats.history_loader import FORMATS
-from splitbrain.checker.user_models import is_file_reference
+from splitbrain.checker.user_models import is_model_file_path
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.workloads.catalog import WORKLOADS
 
@@ -165,7 +165,7 @@ def validate_check_settings(settings: CheckSettings, files: list[Path]) -> None:
         UsageError: A name is unknown, or options contradict each other.
         ModelError: The model does not accept the initial value or one of its options.
     """
-    if settings.model is not None and not is_file_reference(settings.model):
+    if settings.model is not None and not is_model_file_path(settings.model):
         require_known_name("model", settings.model, MODELS)
     if settings.workload is not None:
         require_known_name("workload", settings.workload, WORKLOADS)

@@ -12,7 +12,7 @@ from typing import NamedTuple
 import msgspec
 
 from splitbrain.checker import History, HistoryError, Model, Verdict, check
-from splitbrain.checker.file_check import read_history
+from splitbrain.checker.check_history_file import read_history
 from splitbrain.checker.terminal_escaping import escape_single_line
 from splitbrain.harness.analysis.consistency import LINEARIZABLE, check_workload_history
 from splitbrain.harness.analysis.findings import Finding
@@ -81,7 +81,7 @@ def list_histories_to_check(path: Path, settings: CheckSettings) -> list[History
         return [HistoryToCheck(path, settings.workload)]
     run = _read_run_of_history(history) or _StoredRunFields()
     # JSON cannot represent every imported history exactly.
-    # Such a history also has an EDN copy, which is checked instead (see `runner/imported_history.py`).
+    # Such a history also has an EDN copy, which is checked instead (see `runner/import_external_history.py`).
     exact_copy = history.with_suffix(".edn")
     if run.imported_from and exact_copy.is_file():
         return [HistoryToCheck(exact_copy, settings.workload)]

@@ -11,26 +11,15 @@ from rich.markup import escape
 from rich.table import Column, Table
 
 from splitbrain.harness.analysis.findings import EXIT_STATUS
-from splitbrain.harness.campaigns.compare.result import METRIC_KEYS, Comparison, format_comparison_table
-from splitbrain.harness.campaigns.compare.run import (
+from splitbrain.harness.campaigns.compare.comparison_result import METRIC_KEYS, Comparison, format_comparison_table
+from splitbrain.harness.campaigns.compare.run_both_builds import (
     DEFAULT_SEEDS,
     DEFAULT_TARGET_DIFFERENCE,
     PERCENT_PATTERN,
     ComparisonSpec,
     compare_builds,
-    parse_limits,
+    parse_performance_limits,
     should_alternate_load_between_builds,
-)
-from splitbrain.harness.commands.output import (
-    JsonOption,
-    ResultsOption,
-    make_stdout_console,
-    print_json,
-    print_lines_with_label,
-    print_notice,
-    print_plain,
-    print_verdict,
-    split_comma_option,
 )
 from splitbrain.harness.commands.run_options import (
     DEFAULT_FAULTS,
@@ -45,6 +34,17 @@ from splitbrain.harness.commands.run_options import (
     WorkloadOption,
     find_settings_given_by_user,
 )
+from splitbrain.harness.commands.terminal_output import (
+    JsonOption,
+    ResultsOption,
+    make_stdout_console,
+    print_json,
+    print_lines_with_label,
+    print_notice,
+    print_plain,
+    print_verdict,
+    split_comma_option,
+)
 from splitbrain.harness.config.plan import (
     ADAPTER_CHECK_SKIPPED_WARNING,
     Plan,
@@ -52,7 +52,7 @@ from splitbrain.harness.config.plan import (
     parse_seed_range,
     with_workloads,
 )
-from splitbrain.harness.faults.catalog import qualify_fault_name
+from splitbrain.harness.faults.catalog import expand_short_fault_name
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import make_progress_reporter
@@ -131,7 +131,7 @@ def run_cli_command(
         options=tuple(options),
         cluster=cluster,
         nodes=nodes,
-        faults=tuple(map(qualify_fault_name, split_comma_option(faults))),
+        faults=tuple(map(expand_short_fault_name, split_comma_option(faults))),
         seconds=seconds,
         concurrency=concurrency,
         out=str(Path(out).absolute()),
@@ -149,7 +149,7 @@ def run_cli_command(
         a=a,
         b=b,
         seeds=DEFAULT_SEEDS if seeds is None else _parse_seed_count_or_range(seeds),
-        limits=parse_limits(limit),
+        limits=parse_performance_limits(limit),
         target_difference=DEFAULT_TARGET_DIFFERENCE if see is None else _parse_target_difference(see),
         stop_early=seeds is None or see is not None or until_clear,
     )

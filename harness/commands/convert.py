@@ -9,10 +9,10 @@ import msgspec
 import typer
 
 from splitbrain.checker import HistoryError
-from splitbrain.checker.formats.convert import convert, writable_formats
+from splitbrain.checker.formats.convert import convert, list_writable_formats
 from splitbrain.checker.formats.history_loader import FORMATS
 from splitbrain.checker.terminal_escaping import escape_single_line
-from splitbrain.harness.commands.output import JsonOption, print_json, print_notice, print_plain
+from splitbrain.harness.commands.terminal_output import JsonOption, print_json, print_notice, print_plain
 from splitbrain.harness.run_dir import DISK_FULL_ERRNOS, ResultsWriteError
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.files import path_to_text
@@ -68,7 +68,7 @@ def run_cli_command(
     if from_ is not None:
         require_known_name("format", from_, FORMATS)
     if to is not None:
-        require_known_name("format", to, writable_formats())
+        require_known_name("format", to, list_writable_formats())
     source_name, target_name = escape_single_line(source), escape_single_line(target)
     try:
         conversion = convert(source, target, from_, to, allow_torn_tail=allow_torn_tail)

@@ -18,11 +18,11 @@ from rich.table import Table
 from splitbrain.harness.adapters.catalog import BUILTIN, SHIPPED_ADAPTERS, find_missing_programs, prepare_adapter
 from splitbrain.harness.analysis.findings import EXIT_STATUS
 from splitbrain.harness.cluster import Cluster, ClusterError
-from splitbrain.harness.commands.output import JsonOption, make_stdout_console, print_json, print_plain
+from splitbrain.harness.commands.terminal_output import JsonOption, make_stdout_console, print_json, print_plain
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.process.orphans import temp_folder_prefix
+from splitbrain.harness.process.clean_up_orphan_processes import temp_folder_prefix
 from splitbrain.harness.runner.cluster_lifecycle import CLUSTER_OPENERS
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress, make_progress_reporter

@@ -9,7 +9,8 @@ from typing import Annotated
 import msgspec
 import typer
 
-from splitbrain.harness.commands.output import (
+from splitbrain.harness.commands.shrink import write_bug_report_and_exit
+from splitbrain.harness.commands.terminal_output import (
     FailingRunArgument,
     JsonOption,
     ResultsOption,
@@ -17,10 +18,9 @@ from splitbrain.harness.commands.output import (
     print_lines_with_label,
     print_plain,
 )
-from splitbrain.harness.commands.shrink import write_bug_report_and_exit
 from splitbrain.harness.driver.scenario import encode_scenario
 from splitbrain.harness.failures.export_scenario import NODE_START_NS, ExportResult, export_scenario
-from splitbrain.harness.failures.replay_source import load_replay_source
+from splitbrain.harness.failures.replay_scenario_loader import load_replay_source
 from splitbrain.harness.failures.validate_scenario import require_builtin_store
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.program_name import PROGRAM

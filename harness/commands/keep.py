@@ -7,9 +7,9 @@ from typing import Annotated
 
 import typer
 
-from splitbrain.harness.campaigns.regressions import add_regression, choose_regressions_file
-from splitbrain.harness.commands.output import JsonOption, ResultsOption, print_json, print_plain
-from splitbrain.harness.failures.replay_source import SCENARIO_FILE
+from splitbrain.harness.campaigns.save_regression_tests import add_regression, choose_regressions_file
+from splitbrain.harness.commands.terminal_output import JsonOption, ResultsOption, print_json, print_plain
+from splitbrain.harness.failures.replay_scenario_loader import SCENARIO_FILE
 from splitbrain.harness.run_dir import find_run_folder, relative_to_cwd
 
 HELP = """Keep a failure as a regression test.

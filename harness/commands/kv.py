@@ -12,7 +12,7 @@ import typer
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.dev_cluster import DevClusterAccess, read_dev_cluster_connection_info
-from splitbrain.harness.commands.output import JsonOption, print_json, print_plain
+from splitbrain.harness.commands.terminal_output import JsonOption, print_json, print_plain
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.units import MILLISECOND
 from splitbrain.raftnode.access import read_token

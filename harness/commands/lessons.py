@@ -11,7 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.cluster import Fault
-from splitbrain.harness.commands.output import JsonOption, ResultsOption, print_json, print_plain
+from splitbrain.harness.commands.terminal_output import JsonOption, ResultsOption, print_json, print_plain
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.demos.bank import (
     BANK_KEY,
@@ -29,7 +29,7 @@ from splitbrain.harness.reports.visualiser import render_visualiser
 from splitbrain.harness.reports.visualiser_chapters import Chapter, Walkthrough, build_run_animation_chapters
 from splitbrain.harness.run_dir import require_writable_results_dir
 from splitbrain.harness.runner.run import run_scenario
-from splitbrain.harness.sim.env.config import Conditions, NetworkConditions
+from splitbrain.harness.sim.env.environment_parameters import Conditions, NetworkConditions
 from splitbrain.harness.util.files import write_atomically
 from splitbrain.harness.util.progress import SilentProgress, make_progress_reporter
 from splitbrain.harness.util.units import MILLISECOND, SECOND

@@ -10,7 +10,7 @@ from rich.markup import escape
 from rich.table import Column, Table
 
 from splitbrain.checker import MODELS
-from splitbrain.harness.adapters.builtin.builds import planted_bugs
+from splitbrain.harness.adapters.builtin.resolve_node_builds import planted_bugs
 from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS
 from splitbrain.harness.campaigns.bug_detection_stats import (
     COLUMN_HEADINGS,
@@ -18,7 +18,7 @@ from splitbrain.harness.campaigns.bug_detection_stats import (
     format_bug_detection_row,
     read_bug_detection_stats,
 )
-from splitbrain.harness.commands.output import JsonOption, make_stdout_console, print_json
+from splitbrain.harness.commands.terminal_output import JsonOption, make_stdout_console, print_json
 from splitbrain.harness.config.chaos_strategies import STRATEGIES
 from splitbrain.harness.config.plan import CHAOS
 from splitbrain.harness.faults.catalog import FAULT_TYPES, SCHEDULABLE_TYPES, all_variants_of

@@ -10,7 +10,7 @@ from typing import Annotated
 import typer
 
 from splitbrain.harness.adapters.catalog import ADAPTERS_FOLDER
-from splitbrain.harness.commands.output import print_plain
+from splitbrain.harness.commands.terminal_output import print_plain
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.program_name import PROGRAM
 

@@ -14,12 +14,17 @@ from typing import Annotated, NoReturn
 
 import typer
 
-from splitbrain.harness.adapters.builtin.builds import NodeBuild, resolve_build
-from splitbrain.harness.clusters.dev_cluster import DevClusterAccess, DevNodeConfig, find_joining_nodes, run_dev_cluster
-from splitbrain.harness.commands.output import print_plain
+from splitbrain.harness.adapters.builtin.resolve_node_builds import NodeBuild, resolve_build
+from splitbrain.harness.clusters.dev_cluster import (
+    DevClusterAccess,
+    DevNodeConfig,
+    find_nodes_that_must_join,
+    run_dev_cluster,
+)
+from splitbrain.harness.commands.terminal_output import print_plain
 from splitbrain.harness.config.plan import MAX_NODES
 from splitbrain.harness.nodes.cluster_node import ClusterNode
-from splitbrain.harness.process.orphans import temp_folder_prefix
+from splitbrain.harness.process.clean_up_orphan_processes import temp_folder_prefix
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.raftnode.client import Client, KvError
@@ -70,7 +75,7 @@ def run_cli_command(
     node_build = resolve_build(build, "local")
     with tempfile.TemporaryDirectory(prefix=temp_folder_prefix()) as temporary_folder:
         folder = (data or Path(temporary_folder)).absolute()
-        joining_nodes = find_joining_nodes(folder, nodes)
+        joining_nodes = find_nodes_that_must_join(folder, nodes)
         cluster = start_builtin_cluster(nodes, node_build, folder, port, secure=secure)
         with cluster as (access, running_nodes), contextlib.suppress(KeyboardInterrupt):
             for node, url in access.urls.items():

@@ -21,8 +21,14 @@ import typer
 from rich.markup import escape
 
 from splitbrain.harness.analysis.findings import EXIT_STATUS
-from splitbrain.harness.commands.output import JsonOption, ResultsOption, make_stdout_console, print_json, print_plain
 from splitbrain.harness.commands.run_options import ClusterOption, SeedsOption, SetOption
+from splitbrain.harness.commands.terminal_output import (
+    JsonOption,
+    ResultsOption,
+    make_stdout_console,
+    print_json,
+    print_plain,
+)
 from splitbrain.harness.config.plan import parse_seed_range
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.process import pdeathsig

@@ -12,20 +12,20 @@ from msgspec.structs import replace
 
 from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.analysis.findings import EXIT_STATUS
-from splitbrain.harness.commands.output import JsonOption, ResultsOption, print_json, print_plain
+from splitbrain.harness.commands.print_run_results import exit_status_for_runs, print_run_result
 from splitbrain.harness.commands.run_options import SkipAdapterCheckOption
-from splitbrain.harness.commands.run_output import exit_status_for_runs, print_run_result
+from splitbrain.harness.commands.terminal_output import JsonOption, ResultsOption, print_json, print_plain
 from splitbrain.harness.config.plan import parse_cluster_type
+from splitbrain.harness.failures.adapt_scripted_faults import has_scripted_faults
 from splitbrain.harness.failures.replay import (
     ReplayStatistics,
     SimulatedReplay,
+    replay_in_simulator,
     replay_on_real_cluster,
-    replay_simulated,
     replay_with_varied_timing,
 )
-from splitbrain.harness.failures.replay_source import load_replay_source
+from splitbrain.harness.failures.replay_scenario_loader import load_replay_source
 from splitbrain.harness.failures.run_timeline import format_run_timeline
-from splitbrain.harness.failures.scripted_faults import has_scripted_faults
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
 from splitbrain.harness.failures.validate_scenario import require_builtin_store
 from splitbrain.harness.outcome import Outcome
@@ -96,7 +96,7 @@ def run_cli_command(
         _print_statistics_and_exit(
             replay_with_varied_timing(source, world or 1, times, folder, build, progress), json=json
         )
-    _print_exact_replay_and_exit(replay_simulated(source, folder, build, progress, sys.argv[1:]), json=json)
+    _print_exact_replay_and_exit(replay_in_simulator(source, folder, build, progress, sys.argv[1:]), json=json)
 
 
 def _print_exact_replay_and_exit(replay: SimulatedReplay, *, json: bool) -> NoReturn:

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.commands.output import JsonOption, ResultsOption, RunArgument, print_json, print_plain
+from splitbrain.harness.commands.terminal_output import JsonOption, ResultsOption, RunArgument, print_json, print_plain
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.run_index import write_index
+from splitbrain.harness.reports.run_index import write_run_index_page
 from splitbrain.harness.reports.run_report import write_counterexample, write_report
-from splitbrain.harness.reports.tables import write_tables
+from splitbrain.harness.reports.write_run_tables import write_tables
 from splitbrain.harness.run_dir import find_run_folder
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS
@@ -41,7 +41,7 @@ def run_cli_command(run: RunArgument = "latest", out: ResultsOption = "results",
         write_counterexample(folder)
     page = write_report(folder)
     if folder.parent.parent == Path(out).resolve():
-        write_index(folder.parent.parent)
+        write_run_index_page(folder.parent.parent)
     if json:
         print_json({"run": str(folder), "outcome": outcome, "report": str(page)})
     else:

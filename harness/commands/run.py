@@ -13,18 +13,15 @@ from msgspec.structs import replace
 from rich.markup import escape
 
 from splitbrain.harness.adapters.consistency_levels import parse_consistency_model
-from splitbrain.harness.adapters.return_values import OPENING_BALANCE
+from splitbrain.harness.adapters.validate_operation_results import OPENING_BALANCE
 from splitbrain.harness.analysis.findings import EXIT_STATUS, worst_outcome
 from splitbrain.harness.campaigns.seed_search import keep_violation_if_rerun_passed, search_for_failing_seed
 from splitbrain.harness.commands.budget_option import parse_budget_seconds
-from splitbrain.harness.commands.output import (
-    JsonOption,
-    ResultsOption,
-    make_stdout_console,
-    print_json,
-    print_plain,
-    print_verdict,
-    split_comma_option,
+from splitbrain.harness.commands.print_run_results import (
+    exit_status_for_runs,
+    print_results_of_runs,
+    print_run_result,
+    print_simulator_coverage,
 )
 from splitbrain.harness.commands.run_multiple_seeds import run_seeds_sequentially
 from splitbrain.harness.commands.run_options import (
@@ -60,22 +57,25 @@ from splitbrain.harness.commands.run_options import (
     find_given_options,
     find_settings_given_by_user,
 )
-from splitbrain.harness.commands.run_output import (
-    exit_status_for_runs,
-    print_results_of_runs,
-    print_run_result,
-    print_simulator_coverage,
+from splitbrain.harness.commands.terminal_output import (
+    JsonOption,
+    ResultsOption,
+    make_stdout_console,
+    print_json,
+    print_plain,
+    print_verdict,
+    split_comma_option,
 )
 from splitbrain.harness.config.plan import MAX_SEEDS, Plan, mark_explicit_fields, parse_seed_range, with_workloads
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.demos.bank import BANK_WORKLOAD, BUGGY_BANK_BUILD, WITHDRAWALS, run_bank_demo
-from splitbrain.harness.failures.schedule_file import plan_with_schedule_file
-from splitbrain.harness.faults.catalog import qualify_fault_name
+from splitbrain.harness.failures.schedule_file import load_fault_schedule_into_plan
+from splitbrain.harness.faults.catalog import expand_short_fault_name
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.run_dir import ResultsWriteError, require_writable_results_dir
-from splitbrain.harness.runner.git_revision_subprocess import is_other_git_revision, run_command_with_git_revision
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.runner.simulate_git_revision import differs_from_loaded_revision, run_command_with_git_revision
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import make_progress_reporter
@@ -145,7 +145,7 @@ def run_cli_command(
         nodes=len(split_comma_option(at)) or nodes,
         at=split_comma_option(at),
         i_own=split_comma_option(i_own),
-        faults=tuple(map(qualify_fault_name, split_comma_option(faults))),
+        faults=tuple(map(expand_short_fault_name, split_comma_option(faults))),
         seconds=seconds,
         rate=rate,
         concurrency=concurrency,
@@ -163,7 +163,7 @@ def run_cli_command(
     plan = mark_explicit_fields(
         with_workloads(plan, split_comma_option(workload)), find_settings_given_by_user(context)
     )
-    plan = validate_plan(plan_with_schedule_file(plan, schedule) if schedule else plan)
+    plan = validate_plan(load_fault_schedule_into_plan(plan, schedule) if schedule else plan)
     if seeds is None and budget is None:
         _run_once_and_exit(plan, json=json, with_properties=promises)
     seed_range = range(plan.seed, MAX_SEEDS) if seeds is None else parse_seed_range(seeds)
@@ -237,7 +237,7 @@ def _search_seeds_and_exit(
     plan: Plan, seeds: range, budget_seconds: float | None, *, json: bool, list_probes: bool
 ) -> NoReturn:
     """Simulates many seeds without writing files, and then reruns the first failing seed to save its results."""
-    if is_other_git_revision(plan.build):
+    if differs_from_loaded_revision(plan.build):
         raise typer.Exit(run_command_with_git_revision(plan.build, sys.argv[1:]))
     require_writable_results_dir(Path(plan.out))
     search = search_for_failing_seed(plan, seeds, budget_seconds, make_progress_reporter())

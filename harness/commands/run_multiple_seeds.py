@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from splitbrain.harness.analysis.failure_signature import violation_signatures
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.process.fork_client import FORK_SERVER
+from splitbrain.harness.process.fork_server_client import FORK_SERVER
 from splitbrain.harness.runner.run import ReportPolicy, run_plan
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.progress import make_progress_reporter

@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 
-from splitbrain.harness.commands.output import ResultsOption
+from splitbrain.harness.commands.terminal_output import ResultsOption
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.web.app import create_results_app
 from splitbrain.harness.web.server import serve_until_interrupted

@@ -8,7 +8,7 @@ from pathlib import Path
 from rich.markup import escape
 from rich.table import Column, Table
 
-from splitbrain.harness.commands.output import (
+from splitbrain.harness.commands.terminal_output import (
     JsonOption,
     ResultsOption,
     RunArgument,
@@ -20,9 +20,13 @@ from splitbrain.harness.commands.output import (
     print_verdict,
 )
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.counterexample import CounterexampleRow, counterexample_rows, describe_violation_context
+from splitbrain.harness.reports.counterexample import (
+    CounterexampleRow,
+    build_counterexample_table_rows,
+    describe_violation_context,
+)
 from splitbrain.harness.reports.fault_coverage_text import describe_coverage_map
-from splitbrain.harness.reports.outcome_explanation import explain_outcome, recorded_outcome
+from splitbrain.harness.reports.outcome_explanation import explain_outcome, get_recorded_run_outcome
 from splitbrain.harness.reports.rule_descriptions import find_violated_rule
 from splitbrain.harness.reports.run_loader import RunFiles, read_run
 from splitbrain.harness.reports.violation_causes import explain_violation_causes
@@ -51,7 +55,7 @@ def run_cli_command(run: RunArgument = "latest", out: ResultsOption = "results",
         files = read_run(folder)
     except JSON_DECODE_ERRORS as error:
         raise UsageError(f"{folder / 'run.json'} is damaged: {error}") from error
-    outcome = recorded_outcome(files)
+    outcome = get_recorded_run_outcome(files)
     rule = find_violated_rule(files.findings) if outcome == Outcome.VIOLATION else None
     if json:
         print_json(
@@ -62,7 +66,7 @@ def run_cli_command(run: RunArgument = "latest", out: ResultsOption = "results",
                 "rule": rule,
                 "causes": explain_violation_causes(files),
                 "client_errors": files.client_errors,
-                "operations": counterexample_rows(files),
+                "operations": build_counterexample_table_rows(files),
                 "surroundings": describe_violation_context(files),
                 "next": _suggest_next_commands(files),
             }
@@ -76,7 +80,7 @@ def run_cli_command(run: RunArgument = "latest", out: ResultsOption = "results",
     print_client_errors(files.client_errors, outcome)
     if coverage := files.coverage:
         print_lines_with_label("coverage", *describe_coverage_map(coverage))
-    _print_counterexample(counterexample_rows(files))
+    _print_counterexample(build_counterexample_table_rows(files))
     for fact in describe_violation_context(files):
         print_plain(f"{fact.name.lower():<18}  {fact.description}")
     for label, command_line in _suggest_next_commands(files):
@@ -107,6 +111,6 @@ def _suggest_next_commands(files: RunFiles) -> list[tuple[str, str]]:
     commands = [("step by step", shlex.join([PROGRAM, "visualise", folder]))]
     if original_command := files.metadata.get("command"):
         commands.append(("again", str(original_command)))
-    if recorded_outcome(files) == Outcome.VIOLATION and not files.imported_from:
+    if get_recorded_run_outcome(files) == Outcome.VIOLATION and not files.imported_from:
         commands += [(name, shlex.join([PROGRAM, name, folder])) for name in ("replay", "shrink")]
     return commands

@@ -12,10 +12,16 @@ import msgspec
 import typer
 
 from splitbrain.harness.commands.budget_option import parse_budget_seconds
-from splitbrain.harness.commands.output import EXIT_INTERRUPTED, FailingRunArgument, JsonOption, print_json, print_plain
+from splitbrain.harness.commands.terminal_output import (
+    EXIT_INTERRUPTED,
+    FailingRunArgument,
+    JsonOption,
+    print_json,
+    print_plain,
+)
 from splitbrain.harness.driver.scenario import encode_scenario
 from splitbrain.harness.failures.bug_report import adapter_folder, write_bug_report
-from splitbrain.harness.failures.replay_source import SCENARIO_FILE, ReplaySource, load_replay_source
+from splitbrain.harness.failures.replay_scenario_loader import SCENARIO_FILE, ReplaySource, load_replay_source
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
 from splitbrain.harness.failures.shrink_real import obtain_failed_run, shrink_real_run
 from splitbrain.harness.failures.shrink_sim import ShrinkResult, shrink_simulated_run

@@ -30,12 +30,12 @@ from splitbrain.harness.campaigns.failure_groups import (
 from splitbrain.harness.campaigns.known_failures import (
     KnownFailure,
     TriageStatus,
-    compute_group_id,
-    find_misspelled_signatures,
+    compute_failure_group_id,
+    find_typos_in_known_failures,
     read_known_failures,
     write_known_failures,
 )
-from splitbrain.harness.commands.output import (
+from splitbrain.harness.commands.terminal_output import (
     JsonOption,
     ResultsOption,
     make_stdout_console,
@@ -91,12 +91,12 @@ def run_cli_command(
     if note and not marks:
         raise UsageError("--note needs a mark: add --known ID or --fixed ID")
     if conflicts := {mark.signature for mark in known_marks} & {mark.signature for mark in fixed_marks}:
-        group_id = compute_group_id(min(conflicts))
+        group_id = compute_failure_group_id(min(conflicts))
         raise UsageError(f"{group_id} cannot be both known and fixed: give it to one of --known and --fixed")
     if marks:
         write_known_failures(known_file, marks)
         known = read_known_failures(known_file)
-    for warning in find_misspelled_signatures(known):
+    for warning in find_typos_in_known_failures(known):
         print_notice(warning)
     groups = [_update_group_status(group, known) for group in summary.groups]
     if json:

@@ -8,11 +8,11 @@ import typer
 from rich.markup import escape
 
 from splitbrain.harness.adapter_check.result_cache import check_adapter_and_cache_result
-from splitbrain.harness.adapter_check.run_checks import DEFAULT_NODE_COUNT, AdapterCheckResult
+from splitbrain.harness.adapter_check.run_conformance_checks import DEFAULT_NODE_COUNT, AdapterCheckResult
 from splitbrain.harness.adapters.catalog import prepare_adapter
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.commands.output import JsonOption, make_stdout_console, print_json, print_plain
 from splitbrain.harness.commands.run_options import NodesOption, SetOption
+from splitbrain.harness.commands.terminal_output import JsonOption, make_stdout_console, print_json, print_plain
 from splitbrain.harness.config.plan_validation import validate_node_count
 from splitbrain.harness.runner.cluster_lifecycle import CLUSTER_OPENERS
 from splitbrain.harness.util.errors import require_known_name

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from splitbrain.harness.commands.output import (
+from splitbrain.harness.commands.terminal_output import (
     JsonOption,
     ResultsOption,
     RunArgument,

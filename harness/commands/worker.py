@@ -11,7 +11,7 @@ import typer
 
 from splitbrain.harness.campaigns.executors.dask import install_and_import
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.commands.output import print_notice
+from splitbrain.harness.commands.terminal_output import print_notice
 from splitbrain.harness.containers.docker_engine import connect_to_engine
 from splitbrain.harness.util.errors import UsageError
 

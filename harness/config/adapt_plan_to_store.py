@@ -7,22 +7,25 @@ from collections.abc import Callable, Sequence
 import msgspec
 
 from splitbrain.harness.adapters.api import LINEARIZABLE, STALE_READS
-from splitbrain.harness.adapters.consistency_levels import consistency_for_workload, workload_unsupported_reason
+from splitbrain.harness.adapters.consistency_levels import (
+    choose_consistency_model_to_check,
+    explain_why_workload_is_unsupported,
+)
 from splitbrain.harness.adapters.loader import FALLBACK_METHODS, AdapterCapabilities
 from splitbrain.harness.config.plan import CHAOS, EXTERNAL_CLUSTER, Plan
 from splitbrain.harness.faults.catalog import (
     FAULT_TYPES,
     NODE_KILLING_TYPES,
     SCHEDULABLE_TYPES,
-    fault_type_of,
+    parse_fault_type_from_name,
 )
 from splitbrain.harness.faults.compound.catalog import (
     compound_faults_needing_leader,
     expand_to_possible_compound_faults,
 )
 from splitbrain.harness.faults.disk_errors import DISK
-from splitbrain.harness.faults.maintenance import MAINTENANCE, NO_MAINTENANCE_ACTIONS
 from splitbrain.harness.faults.power_cut import POWER
+from splitbrain.harness.faults.trigger_store_maintenance import MAINTENANCE, NO_MAINTENANCE_ACTIONS
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.workloads.catalog import WORKLOADS
@@ -95,7 +98,7 @@ def _choose_workloads(
     """Returns the requested workloads or the adapter's default ones. Raises `UsageError` if one cannot run."""
     unsupported_reasons = {
         name: _describe_missing_methods(workload, capabilities)
-        or workload_unsupported_reason(workload, consistency_model)
+        or explain_why_workload_is_unsupported(workload, consistency_model)
         for name, workload in WORKLOADS.items()
     }
     workloads = plan.workloads
@@ -120,7 +123,7 @@ def _choose_default_workloads(supported: Sequence[str], consistency_model: str) 
     # Session guarantees can be checked only if each read identifies the update that it saw.
     # A read of a deleted key does not show which delete it saw, so session guarantees are tested without deletes.
     delete_workload = WORKLOADS[WORKLOADS_WITH_DELETES[0]]
-    if consistency_for_workload(consistency_model, delete_workload) in {LINEARIZABLE, STALE_READS}:
+    if choose_consistency_model_to_check(consistency_model, delete_workload) in {LINEARIZABLE, STALE_READS}:
         groups.append(WORKLOADS_WITH_DELETES)
     candidates = [[name for name in group if name in supported] for group in groups]
     return tuple(names[0] for names in candidates if names) or tuple(supported[:1])
@@ -143,7 +146,7 @@ def _exclude_power_cuts_from_chaos(
         return faults
     # Disk failures are included because a node whose disk has failed restarts as it would after a power cut.
     descriptions = {POWER.name: "power cuts", DISK.name: "failing disks"}
-    named_types = {fault_type_of(name.removeprefix("-")) for name in faults}
+    named_types = {parse_fault_type_from_name(name.removeprefix("-")) for name in faults}
     excluded_types = [fault_type for fault_type in descriptions if fault_type not in named_types]
     if excluded_types:
         left_out = " and ".join(descriptions[fault_type] for fault_type in excluded_types)
@@ -181,12 +184,12 @@ def _is_suitable_fault(fault_type: str, cluster: str, capabilities: AdapterCapab
 
 
 def _require_adapter_supports_fault(plan: Plan, name: str, capabilities: AdapterCapabilities) -> None:
-    required_methods = _required_adapter_methods(fault_type_of(name), plan.cluster)
+    required_methods = _required_adapter_methods(parse_fault_type_from_name(name), plan.cluster)
     if required_methods is None:
         raise UsageError(f"{name} faults are not available on an external cluster")
     if missing := sorted(required_methods - set(capabilities.methods)):
         raise UsageError(f"the adapter of {plan.system} has no methods for {name} faults ({', '.join(missing)})")
-    if fault_type_of(name) == MAINTENANCE.name and not capabilities.maintenance:
+    if parse_fault_type_from_name(name) == MAINTENANCE.name and not capabilities.maintenance:
         raise UsageError(f"{plan.system} cannot have {name} faults: {NO_MAINTENANCE_ACTIONS} (docs/systems.md)")
 
 

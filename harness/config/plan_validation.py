@@ -8,10 +8,10 @@ from collections.abc import Sequence
 import msgspec
 
 from splitbrain.checker import ModelError
-from splitbrain.harness.adapters.builtin.builds import require_simulator_build
-from splitbrain.harness.adapters.builtin.requests import OPERATIONS
+from splitbrain.harness.adapters.builtin.operation_http_requests import OPERATIONS
+from splitbrain.harness.adapters.builtin.resolve_node_builds import validate_build_for_simulator
 from splitbrain.harness.adapters.catalog import BUILTIN, find_adapter
-from splitbrain.harness.adapters.consistency_levels import workload_unsupported_reason
+from splitbrain.harness.adapters.consistency_levels import explain_why_workload_is_unsupported
 from splitbrain.harness.config.chaos_strategies import STRATEGIES
 from splitbrain.harness.config.plan import (
     CHAOS,
@@ -32,10 +32,10 @@ from splitbrain.harness.faults.catalog import (
     SIM_CHAOS_TYPES,
     TIMED_SIM_CHAOS_TYPES,
     all_variants_of,
-    fault_type_of,
+    parse_fault_type_from_name,
 )
-from splitbrain.harness.faults.cluster_size import fault_fits_cluster, min_nodes_for_fault
 from splitbrain.harness.faults.crash import CRASH
+from splitbrain.harness.faults.min_nodes_per_fault import fault_fits_cluster, min_nodes_for_fault
 from splitbrain.harness.faults.version_change import VERSION
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.program_name import PROGRAM
@@ -90,7 +90,7 @@ def _validate_workload(plan: Plan, workload: Workload) -> None:
     _validate_workload_model(workload)
     if plan.system == BUILTIN:
         _validate_builtin_store_requests(workload)
-        if reason := workload_unsupported_reason(workload, plan.promises):
+        if reason := explain_why_workload_is_unsupported(workload, plan.promises):
             raise UsageError(f"workload {workload.name!r} {reason}")
 
 
@@ -116,7 +116,7 @@ def _validate_builtin_store_requests(workload: Workload) -> None:
             raise UsageError(
                 f"workload {workload.name!r} has the operation {kind!r}, but the built-in Raft store has no request for"
                 f" {request_name!r}: let `asked_as` of the workload name one of {', '.join(sorted(OPERATIONS))},"
-                " or define it in REQUESTS of harness/adapters/builtin/requests.py"
+                " or define it in REQUESTS of harness/adapters/builtin/operation_http_requests.py"
             )
 
 
@@ -134,7 +134,7 @@ def _validate_named_faults(plan: Plan) -> None:
         if name not in SCHEDULABLE_TYPES:
             choices = " or ".join(FAULT_NAMES_BY_KIND[name])
             raise UsageError(f"several fault types have the kind {name!r}; choose {choices}")
-    if VERSION.name in map(fault_type_of, plan.faults) and not plan.other_build:
+    if VERSION.name in map(parse_fault_type_from_name, plan.faults) and not plan.other_build:
         raise UsageError(
             f"{VERSION.name} faults change nodes to another build: name it, as in --other-build git:HEAD~1"
         )
@@ -156,8 +156,10 @@ def _validate_chaos_faults(plan: Plan) -> None:
             option = "--strategy" if plan.strategy else "`block`"
             raise UsageError(f"{option} works in simulated time only: add --cluster sim, or leave it out")
     for name in plan.faults:
-        if name in OPT_IN_VARIANTS and f"-{fault_type_of(name)}" in plan.faults:
-            raise UsageError(f"{name} faults were asked for, but {fault_type_of(name)} faults are left out")
+        if name in OPT_IN_VARIANTS and f"-{parse_fault_type_from_name(name)}" in plan.faults:
+            raise UsageError(
+                f"{name} faults were asked for, but {parse_fault_type_from_name(name)} faults are left out"
+            )
         is_exclusion = name.startswith("-") and name[1:] in drawn_types
         if name not in {CHAOS, *OPT_IN_VARIANTS} and not is_exclusion:
             raise UsageError(
@@ -218,8 +220,8 @@ def _validate_simulated_builds(plan: Plan) -> None:
         raise UsageError(
             f"only the built-in Raft store runs in simulated time: test {plan.system} with --cluster local or docker"
         )
-    require_simulator_build(plan.build)
-    require_simulator_build(plan.other_build or plan.build)
+    validate_build_for_simulator(plan.build)
+    validate_build_for_simulator(plan.other_build or plan.build)
     if plan.other_build and "git" in {build.partition(":")[0] for build in (plan.build, plan.other_build)}:
         raise UsageError("a simulated run has only one revision: use --cluster local to change between revisions")
 

@@ -12,7 +12,12 @@ from random import Random
 
 from msgspec.structs import replace
 
-from splitbrain.harness.sim.env.config import Conditions, DiskConditions, HostConditions, NetworkConditions
+from splitbrain.harness.sim.env.environment_parameters import (
+    Conditions,
+    DiskConditions,
+    HostConditions,
+    NetworkConditions,
+)
 from splitbrain.harness.util.units import MICROSECOND, MILLISECOND
 from splitbrain.raftnode.messages import Limits
 

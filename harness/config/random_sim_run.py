@@ -48,8 +48,8 @@ from splitbrain.harness.faults.catalog import FAULT_TYPES, TIMED_SIM_CHAOS_TYPES
 from splitbrain.harness.faults.fault_type import shuffled_copy
 from splitbrain.harness.faults.lying_fsync import LYING_FSYNC
 from splitbrain.harness.faults.membership import MEMBERS
-from splitbrain.harness.faults.triggers import awaited_fault_ids
-from splitbrain.harness.sim.env.config import Conditions, NetworkConditions
+from splitbrain.harness.faults.triggers import list_faults_awaited_by_trigger
+from splitbrain.harness.sim.env.environment_parameters import Conditions, NetworkConditions
 from splitbrain.harness.util.units import MILLISECOND
 
 TRANSFER_EVENT = "transfer-begun"
@@ -252,7 +252,9 @@ def _add_membership_changes(rng: Random, chaos: ChaosConfig) -> ChaosConfig:
     founder_count = rng.choice((0, rng.randint(1, chaos.nodes)))
     chaos = _replace_conditions(chaos, founders=founder_count, host=replace(chaos.conditions.host, incarnations=True))
     fault_ids = {fault.id for fault in faults}
-    return replace(chaos, faults=tuple(fault for fault in faults if awaited_fault_ids(fault.at) <= fault_ids))
+    return replace(
+        chaos, faults=tuple(fault for fault in faults if list_faults_awaited_by_trigger(fault.at) <= fault_ids)
+    )
 
 
 def _add_snapshot_faults(rng: Random, chaos: ChaosConfig) -> ChaosConfig:

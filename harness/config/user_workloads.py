@@ -14,7 +14,7 @@ from types import ModuleType
 
 import msgspec
 
-from splitbrain.checker.user_models import EXITED_WHILE_LOADING, is_file_reference, load_user_module
+from splitbrain.checker.user_models import EXITED_WHILE_LOADING, is_model_file_path, load_user_module
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.workload import Workload
 
@@ -94,7 +94,7 @@ def _sample_operation_kinds(workload: Workload) -> set[str]:
 
 def _resolve_model_reference(model: str, module: ModuleType, path: Path) -> str:
     """Converts a workload's `model`, which is relative to the workload's file, to a reference that works anywhere."""
-    if is_file_reference(model):
+    if is_model_file_path(model):
         return str(path.parent / model)
     if isinstance(vars(module).get(model), type):
         return f"{path}:{model}"

@@ -21,7 +21,7 @@ from docker.types import IPAMConfig, IPAMPool
 from requests.exceptions import RequestException
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.process.orphans import pid_namespace_id, process_start_ticks
+from splitbrain.harness.process.clean_up_orphan_processes import pid_namespace_id, read_process_start_time
 from splitbrain.harness.util.threads import map_in_threads
 
 LABEL_RUN = "splitbrain.run"
@@ -107,7 +107,7 @@ def labels_for_run(run: str) -> dict[str, str]:
 def format_owner_process_label(pid: int) -> str:
     """Returns "PID:START_TIME", which identifies a process even if its id is reused, or "" if it is not visible."""
     try:
-        start_ticks = process_start_ticks(pid)
+        start_ticks = read_process_start_time(pid)
     except PermissionError:  # This machine hides the processes of other users.
         return ""
     if not start_ticks:

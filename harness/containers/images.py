@@ -77,7 +77,7 @@ def run_in_image(
         remove_container(engine, container.id)
 
 
-def engine_architecture(engine: Engine) -> str:
+def get_docker_cpu_architecture(engine: Engine) -> str:
     """Returns Docker's name for the architecture of the engine's machine, such as "amd64"."""
     return str(engine.version()["Arch"])
 
@@ -96,7 +96,7 @@ def ensure_package_image(
     if has_image(engine, tag):
         return tag
     host_machine = platform.machine()
-    engine_machine = MACHINES_BY_DOCKER_ARCHITECTURE.get(engine_architecture(engine), "unknown")
+    engine_machine = MACHINES_BY_DOCKER_ARCHITECTURE.get(get_docker_cpu_architecture(engine), "unknown")
     if host_machine != engine_machine:
         raise ClusterError(
             f"the packages of this machine ({host_machine}) do not run on the Docker engine's ({engine_machine})"

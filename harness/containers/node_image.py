@@ -21,7 +21,6 @@ from docker.client import DockerClient
 from docker.errors import APIError
 from requests.exceptions import RequestException
 
-from splitbrain.harness.bootstrap import extract_error_line, find_installers
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.containers.debian_rootfs import ROOTFS_RECIPE
 from splitbrain.harness.containers.docker_engine import Engine, connect_to_engine, format_engine_error
@@ -30,12 +29,13 @@ from splitbrain.harness.containers.images import (
     MACHINES_BY_DOCKER_ARCHITECTURE,
     ProgressReporter,
     build_image,
-    engine_architecture,
     ensure_package_image,
+    get_docker_cpu_architecture,
     has_image,
     package_image_tag,
 )
 from splitbrain.harness.containers.reproducible_tar import ReproducibleTar
+from splitbrain.harness.set_up_virtualenv import extract_error_line, find_package_installers
 
 REGISTRY_BASE_IMAGE = "python:3.11-slim-bookworm"
 REGISTRY_TIMEOUT_SECONDS = 5
@@ -61,7 +61,7 @@ def ensure_node_image(source_root: Path, report_progress: ProgressReporter, engi
     if not lock_path.is_file():
         lock_path = PROJECT_ROOT / LOCK_FILE
     requirements = extract_node_requirements(lock_path.read_text(encoding="utf-8"))
-    tag = f"{NODE_REPOSITORY}:{digest_build_inputs(source_root, requirements)}"
+    tag = f"{NODE_REPOSITORY}:{hash_image_build_inputs(source_root, requirements)}"
     if has_image(engine, tag):
         return tag
     report_progress(f"building the image {tag}")
@@ -69,7 +69,7 @@ def ensure_node_image(source_root: Path, report_progress: ProgressReporter, engi
     with tempfile.TemporaryDirectory(prefix="splitbrain-image-") as work_folder:
         libraries_folder = Path(work_folder) / "libraries"
         python_version = _read_python_version(engine, base_tag)
-        _download_libraries(requirements, python_version, engine_architecture(engine), libraries_folder)
+        _download_libraries(requirements, python_version, get_docker_cpu_architecture(engine), libraries_folder)
         context = _create_build_context(source_root, requirements, libraries_folder)
         build_image(engine, tag, fileobj=context, custom_context=True, buildargs={"BASE": base_tag})
     return tag
@@ -87,7 +87,7 @@ def extract_node_requirements(lock_text: str) -> str:
     return "".join(entries)
 
 
-def digest_build_inputs(source_root: Path, requirements: str) -> str:
+def hash_image_build_inputs(source_root: Path, requirements: str) -> str:
     """Returns a short hash of the image's inputs: the Dockerfile, the base image, the libraries and the node's code."""
     inputs = [
         ("Dockerfile", DOCKERFILE.read_bytes()),
@@ -165,7 +165,7 @@ def _download_libraries(requirements: str, python_version: str, docker_architect
     pip_options = [option for tag in MANYLINUX_TAGS for option in ("--platform", f"{tag}_{machine}")]
     uv_options = ["--python", sys.executable, "--python-platform", f"{machine}-unknown-linux-gnu"]
     error_message = f"neither pip nor uv is installed beside {sys.executable}, or uv on PATH"
-    for installer in find_installers(PROJECT_ROOT):
+    for installer in find_package_installers(PROJECT_ROOT):
         platform_options = uv_options if installer.is_uv else pip_options
         result = installer.install(*common_options, *platform_options, "-r", str(requirements_path))
         if result.returncode == 0:

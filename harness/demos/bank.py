@@ -11,11 +11,11 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.adapters.return_values import ACCOUNTS, OPENING_BALANCE
+from splitbrain.harness.adapters.validate_operation_results import ACCOUNTS, OPENING_BALANCE
 from splitbrain.harness.analysis.consistency import LINEARIZABLE, check_with_step_budget, check_workload_history
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario
-from splitbrain.harness.sim.env.config import Conditions, DiskConditions
+from splitbrain.harness.sim.env.environment_parameters import Conditions, DiskConditions
 from splitbrain.harness.sim.env.host import SimulatedHost, StepObserver
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.text import join_with_and

@@ -17,9 +17,9 @@ from splitbrain.harness.driver.worker import Worker, build_request, classify_com
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.reports.visualiser_steps import ClusterStateTracker, VisualiserEvent, VisualiserStep
 from splitbrain.harness.sim.cluster import SimulatedCluster
-from splitbrain.harness.sim.env.config import Conditions, NetworkConditions
+from splitbrain.harness.sim.cluster_factory import resolve_build
+from splitbrain.harness.sim.env.environment_parameters import Conditions, NetworkConditions
 from splitbrain.harness.sim.env.host import StepObserver
-from splitbrain.harness.sim.setup import resolve_build
 from splitbrain.harness.util.units import MILLISECOND, NEVER_NS, SECOND
 from splitbrain.raftnode.bugs import BUGS
 from splitbrain.raftnode.build import CURRENT

@@ -107,7 +107,7 @@ def syscall_of_crash_point(point: str) -> str:
     return point.partition(" ")[0]
 
 
-def fault_kind_of_crash_method(method: str) -> str:
+def parse_fault_kind_from_crash_method(method: str) -> str:
     """Returns the first word of a crash method, which names the fault: for example "power" for `power cut before`."""
     return method.partition(" ")[0]
 
@@ -186,7 +186,7 @@ class PhaseRecord(msgspec.Struct):
 
     def count_selection(self, attempt: CrashAttempt) -> None:
         """Counts one crash attempt in this phase, so that later faults of the same kind prefer other phases."""
-        fault_kind = fault_kind_of_crash_method(attempt.method)
+        fault_kind = parse_fault_kind_from_crash_method(attempt.method)
         if any(syscall_of_crash_point(point) == WRITE_CALL for point in attempt.seen):
             fault_kind = WRITE_CALL
         selections = 1 if attempt.fired_at else SELECTIONS_PER_ATTEMPT_WITHOUT_CRASH
@@ -307,7 +307,7 @@ class CrashCoverage:
         only the other calls are.
         """
         call_kinds = [call for call in CALL_KINDS if (call == WRITE_CALL) == writes]
-        fault_kind = WRITE_CALL if writes else fault_kind_of_crash_method(methods[0])
+        fault_kind = WRITE_CALL if writes else parse_fault_kind_from_crash_method(methods[0])
         with self._lock:
             phase = min(phases, key=lambda phase: self._weighted_selection_count(phase, fault_kind))
             return self._choose_cheapest_points(phase, methods, call_kinds)
@@ -412,7 +412,7 @@ def _find_cheapest_method(
 
     def price_method(method: str) -> PricedMethod:
         cost = METHOD_COSTS[method][syscall_of_crash_point(point)] + extra_cost + REPEAT_COST * tries.get(method, 0)
-        if any(other != method and fault_kind_of_crash_method(other) in KILLING_FAULT_KINDS for other in tries):
+        if any(other != method and parse_fault_kind_from_crash_method(other) in KILLING_FAULT_KINDS for other in tries):
             cost += OTHER_METHOD_TRIED_COST
         return PricedMethod(method, cost)
 

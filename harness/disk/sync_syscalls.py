@@ -17,7 +17,7 @@ import msgspec
 from splitbrain.harness.disk.syscall_arguments import (
     AT_FDCWD,
     INT_MASK,
-    proc_link_of_fd,
+    build_proc_fd_path,
     read_open_flags,
     read_path_argument,
 )
@@ -95,7 +95,7 @@ def _proc_path_of_opened_file(listener: SeccompListener, call: SystemCall) -> st
         directory_fd, path = call.arguments[0], read_path_argument(listener, call, 1)
     if path.startswith("/"):
         return f"/proc/{call.thread_id}/root{path}"
-    return f"{proc_link_of_fd(call, directory_fd)}/{path}"
+    return f"{build_proc_fd_path(call, directory_fd)}/{path}"
 
 
 def _find_mapped_files(call: SystemCall, start_address: int, end_address: int) -> Iterator[str]:

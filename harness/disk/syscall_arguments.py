@@ -14,7 +14,7 @@ AT_FDCWD = -100 & INT_MASK
 PATH_MAX = 4096
 
 
-def proc_link_of_fd(call: SystemCall, fd: int) -> str:
+def build_proc_fd_path(call: SystemCall, fd: int) -> str:
     """Returns `/proc/TID/fd/FD` for the thread that made the call, or `/proc/TID/cwd` if `fd` is AT_FDCWD."""
     fd &= INT_MASK
     if fd == AT_FDCWD:

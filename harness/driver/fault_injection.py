@@ -12,7 +12,7 @@ from splitbrain.harness.analysis.run_log import describe_fault_with_actual_targe
 from splitbrain.harness.cluster import FINAL_PHASES, Fault, FaultProgress
 from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES, schedule_policy_for
+from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES, get_scheduling_rules
 from splitbrain.harness.faults.schedule import generate_extra_fault, update_fault_parameters
 from splitbrain.harness.faults.triggers import EndFault, FaultScheduler, MissedFault, SchedulerAction, StartFault
 
@@ -36,7 +36,7 @@ def run_due_fault_actions(loop: LoopState, now_ns: int) -> None:
             _apply_scheduler_action(loop, action, now_ns)
 
 
-def finish_fault_schedule(loop: LoopState) -> None:
+def end_or_cancel_remaining_faults(loop: LoopState) -> None:
     """Ends the active faults, and gives up those that have not started."""
     for action in loop.fault_scheduler.end_all_faults(loop.elapsed_ns()):
         _apply_scheduler_action(loop, action, loop.elapsed_ns())
@@ -46,7 +46,7 @@ def schedule_extra_fault(loop: LoopState, fault_type: str) -> None:
     """Adds a fault of this type that starts now. Does nothing if the run would end before the fault is half over."""
     log, plan, now_ns = loop.log, loop.plan, loop.elapsed_ns()
     number = sum(fault.family == fault_type for fault in log.schedule) + 1
-    policy = schedule_policy_for(fault_type, plan.faults)
+    policy = get_scheduling_rules(fault_type, plan.faults)
     fault = generate_extra_fault(plan.seed, fault_type, policy, number, plan.node_ids, now_ns, log.time_scale)
     if isinstance(fault.until, int) and now_ns + fault.until < 2 * loop.latest_end_ns:
         fault = msgspec.structs.replace(fault, until=min(fault.until, loop.latest_end_ns))

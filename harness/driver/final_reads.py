@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from splitbrain.harness.analysis.consistency import LINEARIZABLE, promised_consistency
-from splitbrain.harness.analysis.replica_comparison import ReplicaComparison, comparable_nodes
+from splitbrain.harness.analysis.replica_comparison import ReplicaComparison, select_nodes_to_compare
 from splitbrain.harness.cluster import ANY_NODE
 from splitbrain.harness.driver.loop_state import FINAL_ATTEMPT_TIMEOUT_MS, FINAL_TIMEOUT_FACTOR, LoopState, ReadId
-from splitbrain.harness.driver.operations import invoke_operation
-from splitbrain.harness.driver.polling import poll_cluster, wait_before_retry
+from splitbrain.harness.driver.poll_cluster_events import poll_cluster, wait_before_retry
+from splitbrain.harness.driver.submit_client_operations import invoke_operation
 from splitbrain.harness.util.text import format_count
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.arrivals import Invocation
@@ -157,7 +157,7 @@ def _record_missing_reads(loop: LoopState, missing: list[PendingFinalRead]) -> N
 
 def compare_replicas(loop: LoopState) -> None:
     """Compares the nodes' local copies of the data repeatedly, until they are equal or a difference persists."""
-    nodes = comparable_nodes(loop.log, loop.unrecovered_faults | loop.unhealed_nodes)
+    nodes = select_nodes_to_compare(loop.log, loop.unrecovered_faults | loop.unhealed_nodes)
     if loop.read_replica is None or len(nodes) < 2 or loop.should_stop_load():
         return
     used_keys = {op.key for op in loop.load.final_ops()}

@@ -14,19 +14,23 @@ from collections.abc import Collection
 
 from splitbrain.harness.analysis.pass_criteria import (
     PassCriterion,
-    criteria_needing_longer_run,
+    find_criteria_needing_longer_run,
     unmet_baseline_criteria,
 )
-from splitbrain.harness.analysis.run_log import describe_fault_with_actual_target, has_live_leader, is_responsive
+from splitbrain.harness.analysis.run_log import (
+    describe_fault_with_actual_target,
+    has_live_leader,
+    has_served_since_last_heal,
+)
 from splitbrain.harness.driver.fault_injection import (
-    finish_fault_schedule,
+    end_or_cancel_remaining_faults,
     list_active_faults,
     run_due_fault_actions,
     schedule_extra_fault,
 )
 from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState
-from splitbrain.harness.driver.operations import invoke_operation
-from splitbrain.harness.driver.polling import poll_cluster
+from splitbrain.harness.driver.poll_cluster_events import poll_cluster
+from splitbrain.harness.driver.submit_client_operations import invoke_operation
 from splitbrain.harness.faults.schedule import postpone_faults
 from splitbrain.harness.faults.triggers import FaultScheduler
 from splitbrain.harness.util.text import format_count
@@ -76,7 +80,7 @@ def run_baseline(loop: LoopState) -> None:
         run_load(loop, log.baseline_end_ns)
 
 
-def await_end_of_scripted_fault(loop: LoopState) -> None:
+def run_load_until_fault_finishes(loop: LoopState) -> None:
     """Keeps the clients running past the planned end of the run, until a multi-step fault has finished.
 
     An example is a sequence of crashes. Each step waits for acknowledged writes, so the fault cannot finish without
@@ -102,13 +106,13 @@ def extend_run_until_pass_criteria_met(loop: LoopState) -> None:
         return
     if log.faults_delayed:
         # Postponed faults that never started are cancelled, so that the check below sees that they did not happen.
-        finish_fault_schedule(loop)
-    unmet = criteria_needing_longer_run(log)
+        end_or_cancel_remaining_faults(loop)
+    unmet = find_criteria_needing_longer_run(log)
     if not unmet:
         return
     log.planned_faults_end_ns = log.faults_end_ns
     _announce_extension(loop, unmet)
-    finish_fault_schedule(loop)
+    end_or_cancel_remaining_faults(loop)
     loop.end_ns = loop.latest_end_ns
     # Evaluating the pass criteria scans the whole history, so it is done less often in a long run.
     check_interval_ns = max(RETRY_INTERVAL_NS, loop.plan.end_ns // 100)
@@ -121,9 +125,9 @@ def extend_run_until_pass_criteria_met(loop: LoopState) -> None:
         log.faults_end_ns = loop.elapsed_ns()
         log.extended_ns = log.faults_end_ns - loop.plan.end_ns
         grace_ns = round(UNRESPONSIVE_AFTER_NS * log.time_scale)
-        if not loop.unrecovered_faults and not is_responsive(log, loop.elapsed_ns(), grace_ns):
+        if not loop.unrecovered_faults and not has_served_since_last_heal(log, loop.elapsed_ns(), grace_ns):
             break
-        unmet = criteria_needing_longer_run(log)
+        unmet = find_criteria_needing_longer_run(log)
 
 
 def _can_extend_run(loop: LoopState) -> bool:
@@ -134,7 +138,7 @@ def _can_extend_run(loop: LoopState) -> bool:
     if loop.end_ns >= loop.latest_end_ns or loop.should_stop_load():
         return False
     grace_ns = round(loop.cluster.timing.election_grace_ns * loop.log.time_scale)
-    return is_responsive(loop.log, loop.elapsed_ns(), grace_ns)
+    return has_served_since_last_heal(loop.log, loop.elapsed_ns(), grace_ns)
 
 
 def _announce_extension(loop: LoopState, unmet: Collection[PassCriterion]) -> None:

@@ -6,12 +6,12 @@
 |---|---|
 | `loop_state.py` | the state that all parts share |
 | `load_phases.py` | the baseline without faults, the load under faults, and the extension of a run |
-| `recovery.py` | healing all faults, and waiting for the cluster to recover |
+| `verify_cluster_recovery.py` | healing all faults, and waiting for the cluster to recover |
 | `final_reads.py` | reading every key at every node, and comparing the replicas |
-| `polling.py` | waiting for the cluster, and dispatching its reports |
-| `operations.py` | invoking operations and recording their completions |
+| `poll_cluster_events.py` | waiting for the cluster, and dispatching its reports |
+| `submit_client_operations.py` | invoking operations and recording their completions |
 | `fault_injection.py` | starting and ending faults, and recording their progress |
-| `node_events.py` | recording elections, exits and broken invariants |
+| `handle_node_events.py` | recording elections, exits and broken invariants |
 """
 
 from __future__ import annotations
@@ -19,24 +19,24 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from splitbrain.harness.adapters.catalog import get_store_specific_checks
-from splitbrain.harness.analysis.fault_timing import FaultTiming
-from splitbrain.harness.analysis.run_log import RunLog, unhealed_nodes
+from splitbrain.harness.analysis.adaptive_fault_timing import FaultTiming
+from splitbrain.harness.analysis.run_log import RunLog, find_nodes_with_unhealed_faults
 from splitbrain.harness.cluster import LEADER_POLL_FAILED, Cluster, ClusterError, ClusterTiming, NodeEvent
 from splitbrain.harness.config.plan import COMPARISON_SIDES, Plan
 from splitbrain.harness.driver.error_tracker import ErrorTracker
 from splitbrain.harness.driver.final_reads import await_convergence, compare_replicas, drain_queues, run_final_reads
+from splitbrain.harness.driver.handle_node_events import REQUIRED_EVENT_KINDS, handle_node_event
 from splitbrain.harness.driver.load_phases import (
-    await_end_of_scripted_fault,
     extend_run_until_pass_criteria_met,
     run_baseline,
     run_load,
+    run_load_until_fault_finishes,
 )
 from splitbrain.harness.driver.loop_state import LoopState
-from splitbrain.harness.driver.node_events import REQUIRED_EVENT_KINDS, handle_node_event
 from splitbrain.harness.driver.recorder import Recording
-from splitbrain.harness.driver.recovery import check_recovery, heal_all_faults, record_liveness_failure
+from splitbrain.harness.driver.verify_cluster_recovery import check_recovery, heal_all_faults, record_liveness_failure
 from splitbrain.harness.driver.worker import Worker
-from splitbrain.harness.faults.triggers import FaultScheduler, trigger_latency_warning
+from splitbrain.harness.faults.triggers import FaultScheduler, warn_if_trigger_delay_too_short
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.alternating_load import AlternatingLoad
@@ -125,14 +125,14 @@ def run_loop(loop: LoopState) -> None:
 
     Raises `ClusterError` if no first leader is elected and the cause could be the machine or the adapter.
     """
-    if warning := trigger_latency_warning(loop.log.schedule, loop.cluster.event_latency_ns):
+    if warning := warn_if_trigger_delay_too_short(loop.log.schedule, loop.cluster.event_latency_ns):
         loop.progress.print_message(warning)
     try:
         if not _start_run(loop):
             return
         run_baseline(loop)
         run_load(loop, until_ns=loop.end_ns)
-        await_end_of_scripted_fault(loop)
+        run_load_until_fault_finishes(loop)
         extend_run_until_pass_criteria_met(loop)
         heal_all_faults(loop)
         if loop.log.stopped_at_violation:
@@ -140,7 +140,7 @@ def run_loop(loop: LoopState) -> None:
         await_convergence(loop)
         drain_queues(loop)
         loop.is_final_phase = True
-        loop.unhealed_nodes = unhealed_nodes(loop.log, loop.unrecovered_faults)
+        loop.unhealed_nodes = find_nodes_with_unhealed_faults(loop.log, loop.unrecovered_faults)
         if check_recovery(loop):
             run_final_reads(loop)
             compare_replicas(loop)

@@ -10,21 +10,21 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.adapters.builtin.builds import sim_parameters_required_by_bug
+from splitbrain.harness.adapters.builtin.resolve_node_builds import get_simulator_overrides_for_bug
 from splitbrain.harness.analysis.findings import Failure
-from splitbrain.harness.analysis.run_log import RunLog, actual_fault_schedule
+from splitbrain.harness.analysis.run_log import RunLog, schedule_with_actual_fault_times
 from splitbrain.harness.cluster import Fault, cluster_capabilities
 from splitbrain.harness.config.plan import CHAOS, Plan
 from splitbrain.harness.config.random_sim_run import generate_random_sim_run
-from splitbrain.harness.faults.catalog import fault_type_of
+from splitbrain.harness.faults.catalog import parse_fault_type_from_name
+from splitbrain.harness.faults.force_snapshot import SHORT_LOG_LIMITS, SNAPSHOT
 from splitbrain.harness.faults.membership import MEMBERS
 from splitbrain.harness.faults.replace_node import REPLACE
 from splitbrain.harness.faults.schedule import generate_schedule
-from splitbrain.harness.faults.snapshot import SHORT_LOG_LIMITS, SNAPSHOT
 from splitbrain.harness.faults.triggers import remove_dangling_references
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
 from splitbrain.harness.search.search_history import SearchHistory
-from splitbrain.harness.sim.env.config import Conditions, HostConditions
+from splitbrain.harness.sim.env.environment_parameters import Conditions, HostConditions
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.units import SECOND
 from splitbrain.raftnode.bodies import KEY_LIMIT
@@ -70,11 +70,11 @@ def generate_scenario(plan: Plan, search_history: SearchHistory | None = None) -
         faults = plan.scheduled_faults or generate_schedule(
             plan.seed, plan.faults, plan.node_ids, plan.baseline_ns, plan.faults_end_ns, plan.time_scale
         )
-        return Scenario(plan, default_environment_parameters(plan), faults)
+        return Scenario(plan, default_simulator_parameters(plan), faults)
     if cluster_capabilities(plan.cluster).controls_environment:
         return _generate_chaos_with_environment(plan)
     return Scenario(
-        plan, default_environment_parameters(plan), plan_chaos_schedule(plan, search_history or SearchHistory())
+        plan, default_simulator_parameters(plan), plan_chaos_schedule(plan, search_history or SearchHistory())
     )
 
 
@@ -88,7 +88,7 @@ def _generate_chaos_with_environment(plan: Plan) -> Scenario:
         for name in FIELDS_DRAWN_BY_CHAOS
         if name in plan.explicit_fields or getattr(plan, name) != getattr(DEFAULT_PLAN, name)
     }
-    overrides |= sim_parameters_required_by_bug(plan.build)
+    overrides |= get_simulator_overrides_for_bug(plan.build)
     chaos = generate_random_sim_run(plan.seed, plan.strategy, overrides)
     excluded_types = {name.removeprefix("-") for name in plan.faults}
     plan_fields = {name: overrides.get(name, getattr(chaos, name)) for name in FIELDS_DRAWN_BY_CHAOS}
@@ -102,12 +102,12 @@ def _generate_chaos_with_environment(plan: Plan) -> Scenario:
     return Scenario(plan, conditions, faults, strategy=chaos.strategy)
 
 
-def default_environment_parameters(plan: Plan) -> Conditions:
+def default_simulator_parameters(plan: Plan) -> Conditions:
     """Returns the default parameters of the simulated network, disks, clocks and nodes.
 
     Some faults need other values to have any effect. For example, snapshot faults get a short Raft log.
     """
-    fault_types = set() if CHAOS in plan.faults else {fault_type_of(name) for name in plan.faults}
+    fault_types = set() if CHAOS in plan.faults else {parse_fault_type_from_name(name) for name in plan.faults}
     limits = msgspec.convert(SHORT_LOG_LIMITS, Limits) if SNAPSHOT.name in fault_types else Limits()
     return Conditions(limits=limits, host=HostConditions(incarnations=REPLACE.name in fault_types))
 
@@ -122,7 +122,7 @@ def build_replay_scenario(scenario: Scenario, log: RunLog, failure: Failure | No
         operations = planned_ops_from_events(log.history)
     has_schedule_changed = log.extended_ns or log.faults_delayed or log.crash_visits
     if has_schedule_changed:
-        scenario = msgspec.structs.replace(scenario, faults=actual_fault_schedule(log))
+        scenario = msgspec.structs.replace(scenario, faults=schedule_with_actual_fault_times(log))
     if log.extended_ns:
         plan = msgspec.structs.replace(scenario.plan, seconds=(scenario.plan.end_ns + log.extended_ns) / SECOND)
         periods = log.baseline_end_ns, log.faults_end_ns, log.planned_faults_end_ns

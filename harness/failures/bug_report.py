@@ -15,11 +15,11 @@ from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING, Plan
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.portable_paths import encode_portable_scenario, rebase_file_paths
 from splitbrain.harness.failures.replay import ensure_report_page
-from splitbrain.harness.failures.replay_source import SCENARIO_FILE
+from splitbrain.harness.failures.replay_scenario_loader import SCENARIO_FILE
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
-from splitbrain.harness.failures.suspect_faults import primary_violation
+from splitbrain.harness.failures.suspect_faults import select_primary_violation
 from splitbrain.harness.faults.catalog import describe_fault
-from splitbrain.harness.reports.format_findings import describe_signature
+from splitbrain.harness.reports.format_findings import describe_failure_signature
 from splitbrain.harness.reports.outcome_explanation import explain_outcome
 from splitbrain.harness.reports.rule_descriptions import find_violated_rule
 from splitbrain.harness.reports.run_loader import RunFiles, read_run
@@ -62,7 +62,7 @@ def write_bug_report(scenario: Scenario, failed_run: Path, folder: Path | None) 
         build_option = f" --build git:{revision}" if revision else f" --build {scenario.plan.build}"
         scenario = replace_scenario_fields(scenario, build=DEFAULT_BUILD)
     plan = scenario.plan
-    violation = primary_violation(run.findings)
+    violation = select_primary_violation(run.findings)
     if folder is None:
         folder = create_unique_folder(adapter_folder(plan) / _make_folder_name(plan.target_name, violation))
     folder.mkdir(parents=True, exist_ok=True)
@@ -70,7 +70,7 @@ def write_bug_report(scenario: Scenario, failed_run: Path, folder: Path | None) 
     (folder / SCENARIO_FILE).write_bytes(encode_portable_scenario(scenario, folder))
     page = ensure_report_page(failed_run).read_text(encoding="utf-8")
     (folder / REPORT_FILE).write_text(RELATIVE_LINK_PATTERN.sub(r"\1", page), encoding="utf-8")
-    title = _collapse_to_one_line(describe_signature(f"{plan.target_name}: {finding_signature(violation)}"))
+    title = _collapse_to_one_line(describe_failure_signature(f"{plan.target_name}: {finding_signature(violation)}"))
     _write_pytest_file(folder, title, scenario)
 
     instructions = f"`{_format_replay_command(scenario)}{build_option}` in this folder"

@@ -1,10 +1,10 @@
 """Converts a failing simulated run into a scenario for a real cluster, whose faults follow events instead of times.
 
 A fixed time hits another protocol state on another cluster, but "3 ms after the 2nd leader is elected" hits the same
-state (see `trigger_candidates.py`). For each fault, the export picks the trigger that reproduces the failure most often
-in simulations that resemble the real cluster, with slow starts and TCP. If the triggers are equally good, it keeps its
-first guess. These simulations are analyzed as a real run is: by the history and the nodes' events, and not by the
-simulator's checks after each step.
+state (see `find_fault_triggers.py`). For each fault, the export picks the trigger that reproduces the failure most
+often in simulations that resemble the real cluster, with slow starts and TCP. If the triggers are equally good, it
+keeps its first guess. These simulations are analyzed as a real run is: by the history and the nodes' events, and not by
+the simulator's checks after each step.
 
 The result still fails in such a simulation. If it is shrunk and exported once more, it needs nothing that only the
 simulator can do or observe. That matters because a scenario that was shrunk with the simulator's checks ends at the
@@ -21,13 +21,18 @@ from splitbrain.harness.analysis.findings import Failure, extract_failures
 from splitbrain.harness.cluster import Fault, FaultTime, Trigger
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario
 from splitbrain.harness.failures.failure_summary import simulate_with_events, summarize_scenario
+from splitbrain.harness.failures.find_fault_triggers import generate_trigger_variants
 from splitbrain.harness.failures.scenario_metrics import FailureRate
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
 from splitbrain.harness.failures.sim_to_real import is_failure_reproduced, translate_faults
-from splitbrain.harness.failures.trigger_candidates import generate_trigger_variants
 from splitbrain.harness.faults.catalog import describe_fault
-from splitbrain.harness.faults.description_helpers import describe_trigger
-from splitbrain.harness.sim.env.config import Conditions, DiskConditions, HostConditions, NetworkConditions
+from splitbrain.harness.faults.format_fault_descriptions import describe_trigger
+from splitbrain.harness.sim.env.environment_parameters import (
+    Conditions,
+    DiskConditions,
+    HostConditions,
+    NetworkConditions,
+)
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter
@@ -78,7 +83,7 @@ def export_scenario(scenario: Scenario, cluster: str, progress: ProgressReporter
         )
     scenario = build_replay_scenario(scenario, simulation.run.log, failure)
     schedule = translate_faults(scenario.faults, scenario.plan.nodes)
-    with_fixed_times = with_realistic_environment(scenario, cluster, schedule.faults)
+    with_fixed_times = make_simulation_resemble_real_cluster(scenario, cluster, schedule.faults)
     rate_with_fixed_times = measure_failure_rate(with_fixed_times, failure)
     variants_per_fault = [list(generate_trigger_variants(fault, simulation)) for fault in schedule.faults]
     with_triggers, rate_with_triggers = _choose_best_triggers(with_fixed_times, variants_per_fault, failure, progress)
@@ -94,7 +99,7 @@ def export_scenario(scenario: Scenario, cluster: str, progress: ProgressReporter
     )
 
 
-def with_realistic_environment(scenario: Scenario, cluster: str, faults: tuple[Fault, ...]) -> Scenario:
+def make_simulation_resemble_real_cluster(scenario: Scenario, cluster: str, faults: tuple[Fault, ...]) -> Scenario:
     """Returns a copy of the scenario whose simulation resembles a real cluster: a fast, ordered network, slow starts.
 
     As on a real cluster, only the history and the nodes' event logs are checked. The nodes keep their Raft settings.

@@ -19,7 +19,7 @@ from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, describe_fault
-from splitbrain.harness.faults.description_helpers import is_or_are
+from splitbrain.harness.faults.format_fault_descriptions import choose_is_or_are_by_count
 from splitbrain.harness.reports.format_findings import format_reason
 from splitbrain.harness.sim.run import SimulatedRun, simulate
 from splitbrain.harness.util.text import join_with_and
@@ -321,7 +321,9 @@ def _summarize_fault_steps(faults: Sequence[Fault], steps: Sequence[FaultProgres
             nodes = list(step.resolved.get("nodes", ()))
             description = fault_type.describe_start(fault, nodes, step.resolved)
             if not description:
-                description = f"{join_with_and(nodes)} {is_or_are(nodes)} hit by {describe_fault(fault)}"
+                description = (
+                    f"{join_with_and(nodes)} {choose_is_or_are_by_count(nodes)} hit by {describe_fault(fault)}"
+                )
             yield SummaryEvent(step.at, FAULT_RANK, FAULT_EVENT_KIND, description, "", "", 90)
         elif step.phase == FaultPhase.HEALED:
             resolved = resolved_by_id.get(fault.id, {})

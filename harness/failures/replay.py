@@ -22,7 +22,7 @@ from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING, CHAOS, Plan
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.driver.scenario import Scenario
-from splitbrain.harness.failures.replay_source import (
+from splitbrain.harness.failures.replay_scenario_loader import (
     UNKNOWN_VERSION,
     ReplaySource,
     decode_json_file,
@@ -32,15 +32,15 @@ from splitbrain.harness.failures.replay_source import (
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
 from splitbrain.harness.failures.sim_to_real import is_failure_reproduced, node_error_signature, translate_faults
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.catalog import fault_type_of
+from splitbrain.harness.faults.catalog import parse_fault_type_from_name
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.run_report import write_counterexample, write_report
-from splitbrain.harness.reports.tables import write_tables
+from splitbrain.harness.reports.write_run_tables import write_tables
 from splitbrain.harness.run_dir import relative_to_cwd
-from splitbrain.harness.runner.git_revision_subprocess import is_other_git_revision, run_json_command_with_git_revision
 from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.runner.run_result import RunResult, make_run_result, result_from_analysis
+from splitbrain.harness.runner.simulate_git_revision import differs_from_loaded_revision, get_json_output_at_revision
 from splitbrain.harness.search.allowed_faults import uses_search_history
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.program_name import PROGRAM
@@ -110,15 +110,15 @@ class ReplayStatistics(msgspec.Struct, frozen=True):
         return any(result.is_interrupted for result in self.runs)
 
 
-def replay_simulated(
+def replay_in_simulator(
     source: ReplaySource, results_folder: Path, build: str, progress: ProgressReporter, argv: list[str]
 ) -> SimulatedReplay:
     """Replays the scenario once in the simulator, in a new run folder. An empty `build` means the original build."""
     original = source.scenario
     scenario = _configure_replay(original, "sim", results_folder, build)
     command = _format_replay_command(source, results_folder, build=build)
-    if is_other_git_revision(scenario.plan.build):
-        output = run_json_command_with_git_revision(scenario.plan.build, shlex.split(command)[1:])
+    if differs_from_loaded_revision(scenario.plan.build):
+        output = get_json_output_at_revision(scenario.plan.build, shlex.split(command)[1:])
         output.pop("nondeterministic")
         return msgspec.convert(output, SimulatedReplay)
     result = run_scenario(scenario, progress, argv, command)
@@ -144,9 +144,9 @@ def replay_with_varied_timing(
     """Simulates the scenario `times` times, each time with another seed for its delays, disks, clocks and timeouts."""
     scenario = _configure_replay(source.scenario, "sim", results_folder, build)
     command = _format_replay_command(source, results_folder, build=build)
-    if is_other_git_revision(scenario.plan.build):
+    if differs_from_loaded_revision(scenario.plan.build):
         arguments = [*shlex.split(command)[1:], "--times", str(times), "--world", str(first_salt)]
-        output = run_json_command_with_git_revision(scenario.plan.build, arguments, quiet=True)
+        output = get_json_output_at_revision(scenario.plan.build, arguments, quiet=True)
         return msgspec.convert(output, ReplayStatistics)
     results = []
     for salt in range(first_salt, first_salt + times):
@@ -188,7 +188,7 @@ def replay_on_real_cluster(
     if CHAOS not in plan.faults:
         # Omitted fault types are removed from the plan, so that the cluster does not have to support them.
         remaining_types = {fault.family for fault in schedule.faults}
-        fault_names = tuple(name for name in plan.faults if fault_type_of(name) in remaining_types)
+        fault_names = tuple(name for name in plan.faults if parse_fault_type_from_name(name) in remaining_types)
         plan = msgspec.structs.replace(plan, faults=fault_names)
     scenario = msgspec.structs.replace(scenario, plan=plan, faults=schedule.faults)
     command = _format_replay_command(source, results_folder, cluster=cluster, build=build)
@@ -228,7 +228,7 @@ def _format_replay_command(source: ReplaySource, results_folder: Path, **options
     return shlex.join(arguments)
 
 
-def repeat_command(plan: Plan, run_folder: Path, original_command: str) -> str:
+def format_command_to_repeat_run(plan: Plan, run_folder: Path, original_command: str) -> str:
     """Returns the command that repeats a run.
 
     This is usually the original command. But if that command chooses its faults by what earlier runs have tried, it

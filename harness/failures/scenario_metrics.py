@@ -7,7 +7,7 @@ from hashlib import blake2b
 import msgspec
 
 from splitbrain.harness.driver.scenario import Scenario
-from splitbrain.harness.failures.shrink_passes import active_workers, replace_scenario_fields
+from splitbrain.harness.failures.shrink_passes import list_workers_with_operations, replace_scenario_fields
 from splitbrain.harness.util.text import format_count
 
 
@@ -45,7 +45,7 @@ def scenario_size(scenario: Scenario) -> ScenarioSize:
         # This scenario does not list its operations, so their number is estimated from the rate and the duration.
         operation_count, client_count = round(plan.rate * plan.seconds), plan.concurrency
     else:
-        operation_count, client_count = len(scenario.operations), len(active_workers(scenario))
+        operation_count, client_count = len(scenario.operations), len(list_workers_with_operations(scenario))
     return ScenarioSize(len(scenario.faults), operation_count, plan.nodes, client_count, plan.seconds)
 
 

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.adapters.randomized_settings import option_names
+from splitbrain.harness.adapters.randomized_settings import extract_option_names
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import generate_scenario
-from splitbrain.harness.failures.replay_source import decode_json_file
+from splitbrain.harness.failures.replay_scenario_loader import decode_json_file
 from splitbrain.harness.failures.validate_scenario import validate_scenario
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.units import SECOND
@@ -26,7 +26,7 @@ class _StoredPlan(msgspec.Struct, frozen=True):
     plan: Plan = Plan()
 
 
-def plan_with_schedule_file(plan: Plan, path: str) -> Plan:
+def load_fault_schedule_into_plan(plan: Plan, path: str) -> Plan:
     """Returns the plan with the faults of a schedule file or run folder instead of random ones. Raises `UsageError`."""
     file = Path(path, "schedule.json") if Path(path).is_dir() else Path(path)
     try:
@@ -60,5 +60,5 @@ def _read_varied_options(run_folder: Path, plan: Plan) -> tuple[str, ...]:
     earlier_plan = decode_json_file(run_folder / "run.json", _StoredPlan).plan
     if earlier_plan.system != plan.system:
         return ()
-    explicit_names = option_names(plan.options)
+    explicit_names = extract_option_names(plan.options)
     return tuple(option for option in earlier_plan.varied_options if option.partition("=")[0] not in explicit_names)

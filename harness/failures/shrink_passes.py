@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from splitbrain.harness.cluster import Fault, FaultTime, Trigger
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario
-from splitbrain.harness.sim.env.config import Conditions
+from splitbrain.harness.sim.env.environment_parameters import Conditions
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.workloads.scripted import PlannedOp
 
@@ -48,12 +48,12 @@ def planned_operations(scenario: Scenario) -> tuple[PlannedOp, ...]:
     return scenario.operations or ()
 
 
-def active_workers(scenario: Scenario) -> list[int]:
+def list_workers_with_operations(scenario: Scenario) -> list[int]:
     """Returns the numbers of the workers that have at least one operation."""
     return sorted({operation.worker for operation in planned_operations(scenario)})
 
 
-def fault_types_by_count(scenario: Scenario) -> list[str]:
+def sort_fault_types_by_frequency(scenario: Scenario) -> list[str]:
     """Returns the scenario's fault types, sorted from the rarest to the most frequent."""
     names = [fault.family for fault in scenario.faults]
     return sorted(dict.fromkeys(names), key=names.count)
@@ -87,7 +87,7 @@ def prune_unused_scenario_data(scenario: Scenario) -> Scenario:
     reduced = replace_scenario_fields(
         scenario, operations=operations, faults=tuple(faults), workloads=workloads, rate=DEFAULT_PLAN.rate, strategy=""
     )
-    return _renumber_workers(reduced, {worker: worker % plan.nodes for worker in active_workers(reduced)})
+    return _renumber_workers(reduced, {worker: worker % plan.nodes for worker in list_workers_with_operations(reduced)})
 
 
 def _renumber_workers(scenario: Scenario, node_index_by_worker: dict[int, int]) -> Scenario:
@@ -109,7 +109,7 @@ def _renumber_workers(scenario: Scenario, node_index_by_worker: dict[int, int]) 
 # --- Removing time, faults, operations, clients and nodes ---
 
 
-def shorter_run_candidates(scenario: Scenario) -> Iterator[Scenario]:
+def generate_shorter_scenarios(scenario: Scenario) -> Iterator[Scenario]:
     """Yields shorter runs, starting with the shortest. Their durations are rounded to tenths of a second."""
     current_seconds = scenario.plan.seconds
     for fraction in RUN_LENGTH_FRACTIONS:
@@ -120,25 +120,27 @@ def shorter_run_candidates(scenario: Scenario) -> Iterator[Scenario]:
         yield prune_unused_scenario_data(replace_scenario_fields(scenario, seconds=round(current_seconds + 0.05, 1)))
 
 
-def keep_fault_types(scenario: Scenario, fault_types: Sequence[str]) -> Scenario:
-    return keep_faults(scenario, [fault for fault in scenario.faults if fault.family in fault_types])
+def restrict_scenario_to_fault_types(scenario: Scenario, fault_types: Sequence[str]) -> Scenario:
+    return restrict_scenario_to_faults(scenario, [fault for fault in scenario.faults if fault.family in fault_types])
 
 
-def keep_faults(scenario: Scenario, faults: Sequence[Fault]) -> Scenario:
+def restrict_scenario_to_faults(scenario: Scenario, faults: Sequence[Fault]) -> Scenario:
     return replace_scenario_fields(scenario, faults=tuple(faults))
 
 
-def keep_operations(scenario: Scenario, operations: Sequence[PlannedOp]) -> Scenario:
+def restrict_scenario_to_operations(scenario: Scenario, operations: Sequence[PlannedOp]) -> Scenario:
     return prune_unused_scenario_data(replace_scenario_fields(scenario, operations=tuple(operations)))
 
 
-def keep_workers(scenario: Scenario, workers: Sequence[int]) -> Scenario:
-    return keep_operations(scenario, [op for op in planned_operations(scenario) if op.worker in workers])
+def restrict_scenario_to_workers(scenario: Scenario, workers: Sequence[int]) -> Scenario:
+    return restrict_scenario_to_operations(
+        scenario, [op for op in planned_operations(scenario) if op.worker in workers]
+    )
 
 
-def client_merge_candidates(scenario: Scenario) -> Iterator[Scenario]:
+def generate_scenarios_with_merged_clients(scenario: Scenario) -> Iterator[Scenario]:
     """Yields a scenario for each pair of clients, in which one client takes over the operations of the other."""
-    workers = active_workers(scenario)
+    workers = list_workers_with_operations(scenario)
     for removed_worker in reversed(workers):
         for receiving_worker in workers:
             if receiving_worker == removed_worker:
@@ -147,19 +149,19 @@ def client_merge_candidates(scenario: Scenario) -> Iterator[Scenario]:
                 replace(op, worker=receiving_worker) if op.worker == removed_worker else op
                 for op in planned_operations(scenario)
             ]
-            yield keep_operations(scenario, operations)
+            yield restrict_scenario_to_operations(scenario, operations)
 
 
-def smaller_cluster_candidates(scenario: Scenario) -> Iterator[Scenario]:
+def generate_scenarios_with_fewer_nodes(scenario: Scenario) -> Iterator[Scenario]:
     """Yields smaller clusters, smallest first. It tries all ways to remove one node, but only some to remove more."""
     node_ids = scenario.plan.node_ids
     for size in range(1, len(node_ids)):
         subset_limit = len(node_ids) if size == len(node_ids) - 1 else MAX_NODE_SUBSETS_PER_SIZE
         for kept_nodes in islice(combinations(node_ids, size), subset_limit):
-            yield keep_nodes(scenario, kept_nodes)
+            yield restrict_scenario_to_nodes(scenario, kept_nodes)
 
 
-def keep_nodes(scenario: Scenario, kept_nodes: Sequence[str]) -> Scenario:
+def restrict_scenario_to_nodes(scenario: Scenario, kept_nodes: Sequence[str]) -> Scenario:
     """Returns the scenario with only these nodes, renamed to n1, n2 and so on.
 
     The kept nodes keep their clients. The clients of the removed nodes are distributed over the kept nodes.
@@ -169,7 +171,7 @@ def keep_nodes(scenario: Scenario, kept_nodes: Sequence[str]) -> Scenario:
     adapted_faults = [_restrict_fault_to_nodes(fault, node_ids, new_names) for fault in scenario.faults]
     faults = tuple(fault for fault in adapted_faults if fault is not None)
     node_index_by_worker = {}
-    for worker in active_workers(scenario):
+    for worker in list_workers_with_operations(scenario):
         node = node_ids[worker % len(node_ids)]
         node_index_by_worker[worker] = kept_nodes.index(node) if node in new_names else worker % len(kept_nodes)
     conditions = scenario.conditions
@@ -210,7 +212,7 @@ def _rename_trigger_node(time: FaultTime, new_names: dict[str, str]) -> FaultTim
 # --- Simplifying the simulated network, disk and clock parameters ---
 
 
-def edits_resetting_environment(scenario: Scenario) -> list[ScenarioEdit]:
+def propose_edits_to_reset_environment(scenario: Scenario) -> list[ScenarioEdit]:
     """Returns edits that each reset one environment parameter, such as the network delay, to its default.
 
     Per-node Raft settings are first reset for all nodes together, and then for one node at a time. The minimum and
@@ -257,7 +259,7 @@ def _replace_in_conditions_section(section: str, changes: dict[str, Any], scenar
 # --- Simplifying faults ---
 
 
-def simpler_fault_edits(scenario: Scenario) -> list[ScenarioEdit]:
+def propose_edits_to_simplify_faults(scenario: Scenario) -> list[ScenarioEdit]:
     """Returns edits that each simplify one aspect of one fault, such as its targets or an optional parameter."""
     fault_edits: list[FaultEdit] = [
         # `within=0` lets the fault wait for its start event without a deadline, for as long as the run injects faults.
@@ -271,7 +273,7 @@ def simpler_fault_edits(scenario: Scenario) -> list[ScenarioEdit]:
     return _edits_for_each_fault(scenario, fault_edits)
 
 
-def shorter_fault_edits(scenario: Scenario) -> list[list[ScenarioEdit]]:
+def propose_edits_to_shorten_faults(scenario: Scenario) -> list[list[ScenarioEdit]]:
     """Returns rounds of edits that make faults start earlier or end sooner. Larger reductions come first."""
     fault_edits: list[FaultEdit] = [
         *(partial(_trigger_on_earlier_event, reduce_count) for reduce_count in EVENT_COUNT_REDUCTIONS),
@@ -292,7 +294,9 @@ def _edits_for_each_fault(scenario: Scenario, fault_edits: Sequence[FaultEdit]) 
 
 
 def _apply_edit_to_fault(fault_id: str, fault_edit: FaultEdit, scenario: Scenario) -> Scenario:
-    return keep_faults(scenario, [fault_edit(fault) if fault.id == fault_id else fault for fault in scenario.faults])
+    return restrict_scenario_to_faults(
+        scenario, [fault_edit(fault) if fault.id == fault_id else fault for fault in scenario.faults]
+    )
 
 
 def _remove_parameter(name: str, fault: Fault) -> Fault:
@@ -355,7 +359,7 @@ def _limit_fault_duration(max_duration_ns: int, fault: Fault) -> Fault:
 # --- Simplifying times and timeouts ---
 
 
-def time_rounding_edits(scenario: Scenario) -> list[list[ScenarioEdit]]:
+def propose_edits_to_round_times(scenario: Scenario) -> list[list[ScenarioEdit]]:
     """Returns edits that make the times of operations and faults round numbers.
 
     There is one list of edits for each precision, starting with the coarsest.
@@ -406,7 +410,7 @@ def _round_fault_time(field: str, step_ns: int, fault: Fault) -> Fault:
     return rounded
 
 
-def edits_resetting_timeouts(scenario: Scenario) -> list[ScenarioEdit]:
+def propose_edits_to_reset_timeouts(scenario: Scenario) -> list[ScenarioEdit]:
     """Returns an edit for each operation with unusual timeouts, which resets them to the defaults."""
     deadline_ms, attempt_ms = DEFAULT_PLAN.operation_timeout_ms, DEFAULT_PLAN.attempt_timeout_ms
     return [
@@ -419,12 +423,14 @@ def edits_resetting_timeouts(scenario: Scenario) -> list[ScenarioEdit]:
 # --- Replacing fixed times with event triggers ---
 
 
-def faults_with_fixed_start(scenario: Scenario) -> list[Fault]:
+def select_faults_starting_at_fixed_time(scenario: Scenario) -> list[Fault]:
     """Returns the faults that start at a fixed time, except those that start with the run."""
     return [fault for fault in scenario.faults if isinstance(fault.at, int) and fault.at > 0]
 
 
-def event_trigger_candidates(scenario: Scenario, fault: Fault, events: Sequence[tuple[int, str]]) -> Iterator[Scenario]:
+def generate_scenarios_with_event_trigger(
+    scenario: Scenario, fault: Fault, events: Sequence[tuple[int, str]]
+) -> Iterator[Scenario]:
     """Yields variants of the scenario in which the fault waits for an event instead of a fixed time.
 
     Each variant uses one kind of event, such as an election, and picks the last such event shortly before the fault.
@@ -439,4 +445,6 @@ def event_trigger_candidates(scenario: Scenario, fault: Fault, events: Sequence[
         if times_ns and fault.at - times_ns[-1] <= MAX_TRIGGER_DELAY_NS:
             trigger = Trigger(on=kind, nth=len(times_ns), after=fault.at - times_ns[-1])
             triggered = replace(fault, at=trigger, until=until)
-            yield keep_faults(scenario, [triggered if other.id == fault.id else other for other in scenario.faults])
+            yield restrict_scenario_to_faults(
+                scenario, [triggered if other.id == fault.id else other for other in scenario.faults]
+            )

@@ -19,32 +19,32 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from splitbrain.checker import rules
-from splitbrain.harness.analysis.failure_signature import canonical_rule
+from splitbrain.harness.analysis.failure_signature import normalize_rule_name
 from splitbrain.harness.analysis.findings import Finding
-from splitbrain.harness.analysis.node_role import EXPLAINED_ROLES
+from splitbrain.harness.analysis.stale_read_roles import EXPLAINED_ROLES
 from splitbrain.harness.cluster import ClusterError, Fault
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.driver.scenario import Scenario
-from splitbrain.harness.failures.fault_times import fixed_end_ns, fixed_start_ns
-from splitbrain.harness.failures.replay import replay_on_real_cluster
-from splitbrain.harness.failures.replay_source import ReplaySource
-from splitbrain.harness.failures.scenario_metrics import FailureRate, scenario_digest, scenario_size
-from splitbrain.harness.failures.scripted_faults import (
+from splitbrain.harness.failures.adapt_scripted_faults import (
+    disable_torn_writes,
+    generate_simpler_crash_faults,
     has_scripted_faults,
     is_scripted_fault,
-    simpler_crash_variants,
     split_maintenance_fault_by_action,
-    without_torn_writes,
 )
-from splitbrain.harness.failures.shrink_passes import keep_nodes, replace_scenario_fields
+from splitbrain.harness.failures.fault_start_end_times import scheduled_end_time_ns, scheduled_start_time_ns
+from splitbrain.harness.failures.replay import replay_on_real_cluster
+from splitbrain.harness.failures.replay_scenario_loader import ReplaySource
+from splitbrain.harness.failures.scenario_metrics import FailureRate, scenario_digest, scenario_size
+from splitbrain.harness.failures.shrink_passes import replace_scenario_fields, restrict_scenario_to_nodes
 from splitbrain.harness.failures.shrink_sim import ShrinkBudgetExceeded, ShrinkEnd, ShrinkResult
 from splitbrain.harness.failures.sim_to_real import node_error_signature
 from splitbrain.harness.failures.suspect_faults import (
     LOAD_BEFORE_FAULTS_NS,
     build_short_scenario,
     distance_to_fault_ns,
-    primary_violation,
     rank_suspect_faults,
+    select_primary_violation,
     violation_interval_ns,
 )
 from splitbrain.harness.fault_phase import FaultPhase
@@ -172,7 +172,7 @@ def _is_same_violation(expected: Finding, actual: Finding) -> bool:
         return node_error_signature(actual) == error_signature
     if (actual.outcome, actual.check) != (expected.outcome, expected.check):
         return False
-    if canonical_rule(actual.rule) != canonical_rule(expected.rule):
+    if normalize_rule_name(actual.rule) != normalize_rule_name(expected.rule):
         return False
     return not expected.part or actual.part in {"", expected.part, *EXPLAINED_ROLES.get(expected.part, ())}
 
@@ -202,7 +202,7 @@ class _RealShrinker:
         self._scratch_folder = scratch_folder
         self._budget_seconds = budget_seconds
         self._progress = progress
-        self._violation = primary_violation(run.findings)
+        self._violation = select_primary_violation(run.findings)
         self._suspects = rank_suspect_faults(scenario, run)
         self._violation_start_ns, self._violation_end_ns = violation_interval_ns(run)
         evidence = [span.phase_evidence(FaultPhase.INSTALLED) for span in run.faults]
@@ -293,17 +293,17 @@ class _RealShrinker:
         scripted_faults = [fault for fault in self._suspects[:MAX_TOP_SUSPECTS] if is_scripted_fault(fault)]
         for fault in scripted_faults:
             yield build_short_scenario(self.best, [fault], violation_ns, **small_load)
-            yield build_short_scenario(self.best, [without_torn_writes(fault)], violation_ns, **small_load)
+            yield build_short_scenario(self.best, [disable_torn_writes(fault)], violation_ns, **small_load)
         if scripted_faults:
             # The fault may need files that appear only later, such as a snapshot, so also try it at its original time.
-            original_start_ns = fixed_start_ns(scripted_faults[0])
+            original_start_ns = scheduled_start_time_ns(scripted_faults[0])
             if original_start_ns > 2 * LOAD_BEFORE_FAULTS_NS:
                 yield build_short_scenario(
                     self.best, scripted_faults[:1], violation_ns, original_start_ns, **small_load
                 )
 
     def _candidate_with_repeated_fault(self, fault: Fault, small_load: dict[str, Any]) -> Scenario:
-        period_ns = fixed_end_ns(fault) - fixed_start_ns(fault) + LOAD_BEFORE_FAULTS_NS
+        period_ns = scheduled_end_time_ns(fault) - scheduled_start_time_ns(fault) + LOAD_BEFORE_FAULTS_NS
         repetitions = [
             replace(postpone_faults([fault], index * period_ns)[0], id=f"{fault.id}-{index + 1}")
             for index in range(FAULT_REPETITIONS)
@@ -324,7 +324,7 @@ class _RealShrinker:
         faults = self.best.faults
         for index, fault in enumerate(faults):
             for variant in (
-                *simpler_crash_variants(fault),
+                *generate_simpler_crash_faults(fault),
                 *split_maintenance_fault_by_action(fault, self._maintenance_actions),
             ):
                 yield replace(self.best, faults=(*faults[:index], variant, *faults[index + 1 :]))
@@ -341,7 +341,7 @@ class _RealShrinker:
     def _candidates_with_fewer_nodes_or_clients(self) -> Iterator[Scenario]:
         plan = self.best.plan
         if plan.nodes > SMALL_NODE_COUNT:
-            faults = keep_nodes(self.best, plan.node_ids[:SMALL_NODE_COUNT]).faults
+            faults = restrict_scenario_to_nodes(self.best, plan.node_ids[:SMALL_NODE_COUNT]).faults
             yield replace(self.best, faults=faults, plan=replace(plan, nodes=SMALL_NODE_COUNT))
         for concurrency in (plan.concurrency // 2, plan.concurrency - 1):
             if concurrency:
@@ -356,9 +356,9 @@ class _RealShrinker:
             return
         violation_ns = self._read_latest_violation_ns()
         faults = [
-            replace(fault, until=min(fixed_end_ns(fault), violation_ns))
+            replace(fault, until=min(scheduled_end_time_ns(fault), violation_ns))
             for fault in self.best.faults
-            if fixed_start_ns(fault) < violation_ns
+            if scheduled_start_time_ns(fault) < violation_ns
         ]
         candidate = build_short_scenario(self.best, faults, violation_ns)
         if candidate.plan.seconds < MAX_SHORTENED_SHARE * self.best.plan.seconds:

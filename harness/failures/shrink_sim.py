@@ -126,7 +126,7 @@ def _simulate_with_all_salts(scenario: Scenario, failure: Failure) -> list[bool]
     return check_reproduction_per_timing_seed(scenario, failure, ACCEPTANCE_SALTS)
 
 
-def normalize_candidate(scenario: Scenario) -> Scenario | None:
+def prepare_shrink_candidate(scenario: Scenario) -> Scenario | None:
     """Prepares a reduced scenario for simulation by removing its references to deleted faults.
 
     Returns None if the scenario could make even a correct Raft implementation fail.
@@ -259,27 +259,33 @@ class _SimulatedShrinker:
 
     def _run_removal_passes(self) -> None:
         """Removes time, faults, nodes, clients and operations, starting with the largest reductions."""
-        self._accept_candidates_repeatedly(shrink_passes.shorter_run_candidates)
-        self._minimize_items(shrink_passes.fault_types_by_count(self.best), shrink_passes.keep_fault_types)
-        self._minimize_items(self.best.faults, shrink_passes.keep_faults)
-        self._accept_candidates_repeatedly(shrink_passes.smaller_cluster_candidates)
-        self._minimize_items(shrink_passes.active_workers(self.best), shrink_passes.keep_workers)
-        self._accept_candidates_repeatedly(shrink_passes.client_merge_candidates)
-        self._minimize_items(shrink_passes.planned_operations(self.best), shrink_passes.keep_operations)
+        self._accept_candidates_repeatedly(shrink_passes.generate_shorter_scenarios)
+        self._minimize_items(
+            shrink_passes.sort_fault_types_by_frequency(self.best), shrink_passes.restrict_scenario_to_fault_types
+        )
+        self._minimize_items(self.best.faults, shrink_passes.restrict_scenario_to_faults)
+        self._accept_candidates_repeatedly(shrink_passes.generate_scenarios_with_fewer_nodes)
+        self._minimize_items(
+            shrink_passes.list_workers_with_operations(self.best), shrink_passes.restrict_scenario_to_workers
+        )
+        self._accept_candidates_repeatedly(shrink_passes.generate_scenarios_with_merged_clients)
+        self._minimize_items(shrink_passes.planned_operations(self.best), shrink_passes.restrict_scenario_to_operations)
 
     def _run_removal_and_simplification_passes(self) -> None:
         """Removes as much as possible, and then simplifies the remaining environment, faults and operations."""
         self._repeat_until_unchanged(self._run_removal_passes)
-        self._apply_acceptable_edits(shrink_passes.edits_resetting_environment(self.best))
-        self._apply_acceptable_edits(shrink_passes.simpler_fault_edits(self.best))
-        for edits in shrink_passes.shorter_fault_edits(self.best):
+        self._apply_acceptable_edits(shrink_passes.propose_edits_to_reset_environment(self.best))
+        self._apply_acceptable_edits(shrink_passes.propose_edits_to_simplify_faults(self.best))
+        for edits in shrink_passes.propose_edits_to_shorten_faults(self.best):
             self._apply_acceptable_edits(edits)
         # A fault that waits for an event reproduces a failure more often than one at a fixed time (27 % against 4 %).
-        for fault in shrink_passes.faults_with_fixed_start(self.best):
+        for fault in shrink_passes.select_faults_starting_at_fixed_time(self.best):
             events = simulate_with_events(self.best).trigger_events
-            self._accept_most_reliable_candidate(shrink_passes.event_trigger_candidates(self.best, fault, events))
-        self._apply_acceptable_edits(shrink_passes.edits_resetting_timeouts(self.best))
-        for edits in shrink_passes.time_rounding_edits(self.best):
+            self._accept_most_reliable_candidate(
+                shrink_passes.generate_scenarios_with_event_trigger(self.best, fault, events)
+            )
+        self._apply_acceptable_edits(shrink_passes.propose_edits_to_reset_timeouts(self.best))
+        for edits in shrink_passes.propose_edits_to_round_times(self.best):
             self._apply_acceptable_edits(edits)
 
     # --- Search strategies ---
@@ -337,7 +343,7 @@ class _SimulatedShrinker:
 
     def _accept_most_reliable_candidate(self, candidates: Iterable[Scenario]) -> None:
         """Keeps the candidate that fails most often, provided that it fails often enough. The first one wins a tie."""
-        scenarios = [scenario for scenario in map(normalize_candidate, candidates) if scenario is not None]
+        scenarios = [scenario for scenario in map(prepare_shrink_candidate, candidates) if scenario is not None]
         self.candidate_count += len(scenarios)
         futures = [self._pool.submit(_simulate_with_all_salts, scenario, self._failure) for scenario in scenarios]
         winner, most_failures = self.best, -1
@@ -378,7 +384,7 @@ class _SimulatedShrinker:
         Skips candidates that are invalid or equal to the best scenario so far.
         """
         best_digest = scenario_digest(self.best)
-        for position, scenario in enumerate(map(normalize_candidate, candidates)):
+        for position, scenario in enumerate(map(prepare_shrink_candidate, candidates)):
             if scenario is None or (digest := scenario_digest(scenario)) == best_digest:
                 continue
             scenario = replace_scenario_fields(scenario, salt=self.best.salt)

@@ -11,15 +11,15 @@ from msgspec.structs import replace
 from splitbrain.harness.analysis.findings import Finding, sort_root_causes_first
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.driver.scenario import Scenario
-from splitbrain.harness.failures.fault_times import fixed_end_ns, fixed_start_ns
-from splitbrain.harness.failures.scripted_faults import (
+from splitbrain.harness.failures.adapt_scripted_faults import (
     close_gaps_between_faults,
+    extra_run_time_for_slow_faults_ns,
     is_scripted_fault,
-    time_margin_for_slow_faults_ns,
 )
+from splitbrain.harness.failures.fault_start_end_times import scheduled_end_time_ns, scheduled_start_time_ns
 from splitbrain.harness.faults.schedule import postpone_faults
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.counterexample import counterexample_rows
+from splitbrain.harness.reports.counterexample import build_counterexample_table_rows
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
@@ -29,7 +29,7 @@ LOAD_AT_END_NS = SECOND
 MAX_VIOLATION_DELAY_NS = 4 * SECOND
 
 
-def primary_violation(findings: Iterable[Finding]) -> Finding:
+def select_primary_violation(findings: Iterable[Finding]) -> Finding:
     """Returns the violation that best explains a failed run, which may have several violations."""
     return next(
         finding
@@ -40,9 +40,9 @@ def primary_violation(findings: Iterable[Finding]) -> Finding:
 
 def violation_interval_ns(run: RunFiles) -> tuple[int, int]:
     """Returns the start and end of a violation: the span of the conflicting operations, or a single point in time."""
-    if (at_ns := primary_violation(run.findings).at_ns) is not None:
+    if (at_ns := select_primary_violation(run.findings).at_ns) is not None:
         return at_ns, at_ns
-    times_ms = [time_ms for row in counterexample_rows(run) for time_ms in (row.start_ms, row.end_ms)]
+    times_ms = [time_ms for row in build_counterexample_table_rows(run) for time_ms in (row.start_ms, row.end_ms)]
     times_ns = [round(time_ms * MILLISECOND) for time_ms in times_ms if time_ms is not None]
     fallback_ns = run.broken_invariant.at_ns if run.broken_invariant else run.end_ns
     return min(times_ns, default=fallback_ns), max(times_ns, default=fallback_ns)
@@ -71,14 +71,14 @@ def rank_suspect_faults(scenario: Scenario, run: RunFiles) -> list[Fault]:
 
     def nearest_then_latest_first(fault: Fault) -> tuple[int, int]:
         distance_ns = min(distance_to_fault_ns(fault, time_ns) for time_ns in (violation_start_ns, violation_end_ns))
-        return distance_ns, -fixed_start_ns(fault)
+        return distance_ns, -scheduled_start_time_ns(fault)
 
     return sorted(suspects, key=nearest_then_latest_first)
 
 
 def distance_to_fault_ns(fault: Fault, time_ns: int) -> int:
     """Returns the distance between `time_ns` and the period in which the fault was active, or 0 if it lies within."""
-    return max(0, fixed_start_ns(fault) - time_ns, time_ns - fixed_end_ns(fault))
+    return max(0, scheduled_start_time_ns(fault) - time_ns, time_ns - scheduled_end_time_ns(fault))
 
 
 def build_short_scenario(
@@ -93,12 +93,12 @@ def build_short_scenario(
     The faults keep their spacing, but long idle gaps around scripted faults are shortened. The run lasts long enough to
     repeat the violation, which originally happened at `violation_ns`.
     """
-    original_start_ns = min(map(fixed_start_ns, faults), default=LOAD_BEFORE_FAULTS_NS)
-    original_end_ns = max(map(fixed_end_ns, faults), default=LOAD_BEFORE_FAULTS_NS)
-    moved_faults = sorted(postpone_faults(faults, first_fault_ns - original_start_ns), key=fixed_start_ns)
+    original_start_ns = min(map(scheduled_start_time_ns, faults), default=LOAD_BEFORE_FAULTS_NS)
+    original_end_ns = max(map(scheduled_end_time_ns, faults), default=LOAD_BEFORE_FAULTS_NS)
+    moved_faults = sorted(postpone_faults(faults, first_fault_ns - original_start_ns), key=scheduled_start_time_ns)
     moved_faults = close_gaps_between_faults(moved_faults, LOAD_BEFORE_FAULTS_NS)
-    moved_end_ns = max(map(fixed_end_ns, moved_faults), default=LOAD_BEFORE_FAULTS_NS)
-    faults_end_ns = moved_end_ns + time_margin_for_slow_faults_ns(moved_faults)
+    moved_end_ns = max(map(scheduled_end_time_ns, moved_faults), default=LOAD_BEFORE_FAULTS_NS)
+    faults_end_ns = moved_end_ns + extra_run_time_for_slow_faults_ns(moved_faults)
 
     load_end_ns = faults_end_ns
     # Keep the clients running until the violation is due. That is not needed if the final reads found the violation,

@@ -10,10 +10,10 @@ import math
 from collections.abc import Callable, Collection, Iterator
 from typing import Any, NamedTuple
 
-from splitbrain.harness.adapters.builtin.builds import is_valid_build_name
-from splitbrain.harness.adapters.builtin.requests import TRANSACTION_STEPS
+from splitbrain.harness.adapters.builtin.operation_http_requests import TRANSACTION_STEPS
+from splitbrain.harness.adapters.builtin.resolve_node_builds import is_valid_build_name
 from splitbrain.harness.adapters.catalog import BUILTIN
-from splitbrain.harness.adapters.return_values import ACCOUNTS
+from splitbrain.harness.adapters.validate_operation_results import ACCOUNTS
 from splitbrain.harness.cluster import Fault, FaultTime, Trigger
 from splitbrain.harness.config.plan import (
     CHAOS,
@@ -28,11 +28,11 @@ from splitbrain.harness.config.random_sim_faults import TRIGGER_EVENT_STRIDES
 from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY
 from splitbrain.harness.driver.recorder import TIMELINE_EVENT_KINDS
 from splitbrain.harness.driver.scenario import MAX_KEY_BYTES, Scenario
-from splitbrain.harness.faults.catalog import FAULT_TYPES, fault_type_of
+from splitbrain.harness.faults.catalog import FAULT_TYPES, parse_fault_type_from_name
 from splitbrain.harness.faults.crash import CRASH
-from splitbrain.harness.faults.crash_parameters import find_invalid_crash_parameters
 from splitbrain.harness.faults.fault_type import FaultType, NumberParameter
 from splitbrain.harness.faults.triggers import CLIENT_EVENT_KINDS, OWN_START_EVENT, TRIGGERING_FAULT_PHASES
+from splitbrain.harness.faults.validate_crash_parameters import find_invalid_crash_parameters
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.text import format_count
@@ -165,7 +165,9 @@ def _find_plan_problems(plan: Plan) -> Iterator[ScenarioProblem]:
     for workload in plan.workloads:
         yield from _expect_one_of("plan.workloads", workload, WORKLOADS)
     for fault_name in plan.faults:
-        yield from _expect_one_of("plan.faults", fault_type_of(fault_name).removeprefix("-"), (*FAULT_TYPES, CHAOS))
+        yield from _expect_one_of(
+            "plan.faults", parse_fault_type_from_name(fault_name).removeprefix("-"), (*FAULT_TYPES, CHAOS)
+        )
     yield from _expect_in_range("plan.seconds", plan.seconds, 0.001, DAY_SECONDS)
     yield from _expect_in_range("plan.rate", plan.rate, 0, 100_000)
     yield from _expect_in_range("plan.concurrency", plan.concurrency, 1, MAX_CONCURRENCY)

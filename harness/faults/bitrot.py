@@ -21,7 +21,7 @@ import msgspec
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.context import FaultContext, FaultTargets
+from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -31,9 +31,9 @@ from splitbrain.harness.faults.fault_type import (
     SimulatedImplementation,
 )
 from splitbrain.harness.faults.kill import heal_simulated_kill
-from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle, await_serving
 from splitbrain.harness.faults.power_cut import describe_power_loss
-from splitbrain.harness.sim.env.fault_context import (
+from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle, wait_until_nodes_serve_again
+from splitbrain.harness.sim.env.fault_injection_primitives import (
     SimulatedFault,
     SimulatedFaultContext,
     kill_node,
@@ -53,7 +53,7 @@ START_TIMEOUT_SECONDS = 15.0
 START_POLL_INTERVAL_NS = 50 * MILLISECOND
 
 
-def size_without_padding(path: Path) -> int:
+def file_size_without_trailing_zeros(path: Path) -> int:
     """Returns the size of a file without the zeros at its end, since logs are often allocated far ahead.
 
     Holes are not read. That would be slow, and would make them look like data to every later copy of the file.
@@ -94,7 +94,7 @@ class BitFlip(msgspec.Struct):
         Returns None if all files are too small.
         """
         files = [path for path in folder.rglob("*") if path.is_file() and not path.is_symlink()]
-        sizes = {path: size_without_padding(path) for path in files}
+        sizes = {path: file_size_without_trailing_zeros(path) for path in files}
         largest = max(sizes, key=sizes.__getitem__, default=None)
         if largest is None or sizes[largest] < MIN_FILE_BYTES:
             return None
@@ -154,7 +154,7 @@ def _run_real_bit_rot(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fau
             lifecycle.report_phase(FaultPhase.TOOK_EFFECT, file=bit_flip.path.name, byte=bit_flip.offset)
             node.start()
             lifecycle.wait_for_heal_request()
-    await_serving(lifecycle, [node])
+    wait_until_nodes_serve_again(lifecycle, [node])
 
 
 def _mark_files_durable(ctx: FaultContext, node: str) -> None:

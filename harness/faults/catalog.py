@@ -16,14 +16,14 @@ from splitbrain.harness.faults.clock_skew import CLOCK
 from splitbrain.harness.faults.compound.catalog import COMPOUND
 from splitbrain.harness.faults.connection_reset import RESET
 from splitbrain.harness.faults.crash import CRASH
-from splitbrain.harness.faults.description_helpers import describe_trigger
 from splitbrain.harness.faults.disk_errors import DISK
 from splitbrain.harness.faults.failpoint import FAILPOINT
 from splitbrain.harness.faults.fault_type import FaultType, SchedulePolicy
+from splitbrain.harness.faults.force_snapshot import SNAPSHOT
+from splitbrain.harness.faults.format_fault_descriptions import describe_trigger
 from splitbrain.harness.faults.kill import KILL
 from splitbrain.harness.faults.leadership_transfer import TRANSFER
 from splitbrain.harness.faults.lying_fsync import LYING_FSYNC
-from splitbrain.harness.faults.maintenance import MAINTENANCE
 from splitbrain.harness.faults.membership import MEMBERS
 from splitbrain.harness.faults.network_delay import DELAY
 from splitbrain.harness.faults.out_of_memory import MEMORY
@@ -35,8 +35,8 @@ from splitbrain.harness.faults.replace_node import REPLACE
 from splitbrain.harness.faults.restarts import RESTART
 from splitbrain.harness.faults.slow_fsync import STALL
 from splitbrain.harness.faults.slow_process import SLOW
-from splitbrain.harness.faults.snapshot import SNAPSHOT
 from splitbrain.harness.faults.stalled_link import CLOG
+from splitbrain.harness.faults.trigger_store_maintenance import MAINTENANCE
 from splitbrain.harness.faults.version_change import VERSION
 
 FAULT_TYPES: dict[str, FaultType] = {
@@ -96,12 +96,12 @@ TIMED_SIM_CHAOS_TYPES = tuple(name for name in SIM_CHAOS_TYPES if name != MEMBER
 """Any simulated chaos run may have these fault types at random times. Membership changes get separate runs."""
 
 
-def fault_type_of(name: str) -> str:
+def parse_fault_type_from_name(name: str) -> str:
     """Returns the fault type of a name in `--faults`, for example `kill` for both `kill` and `kill:leader`."""
     return name.partition(":")[0]
 
 
-def qualify_fault_name(name: str) -> str:
+def expand_short_fault_name(name: str) -> str:
     """Expands a variant such as `isolate-leader` to `partition:isolate-leader`, if only one fault type has it.
 
     Returns any other name unchanged.
@@ -128,11 +128,11 @@ def all_variants_of(fault_type: str) -> tuple[str, ...]:
     return (*default_variants_of(fault_type), *policy.opt_in_variants)
 
 
-def schedule_policy_for(fault_type: str, fault_names: Iterable[str]) -> SchedulePolicy:
+def get_scheduling_rules(fault_type: str, fault_names: Iterable[str]) -> SchedulePolicy:
     """Returns the rules for scheduling a fault type, limited to the variants that the user has named in `--faults`."""
     policy = FAULT_TYPES[fault_type].schedule_policy
     assert policy is not None, f"{fault_type} faults cannot be scheduled"
-    requested = [name.partition(":")[2] for name in fault_names if fault_type_of(name) == fault_type]
+    requested = [name.partition(":")[2] for name in fault_names if parse_fault_type_from_name(name) == fault_type]
     if not requested or "" in requested:
         # A plain type name such as `kill` selects all default variants. Opt-in variants that the user named go first.
         opted_in = tuple(variant for variant in policy.opt_in_variants if variant in requested)
@@ -145,7 +145,7 @@ def schedule_policy_for(fault_type: str, fault_names: Iterable[str]) -> Schedule
     )
 
 
-def any_needs_sync_tracking(fault_types: Collection[str]) -> bool:
+def any_fault_needs_fsync_interception(fault_types: Collection[str]) -> bool:
     """Returns whether any of the fault types needs the nodes' fsync calls to be intercepted from their first start."""
     if COMPOUND.name in fault_types:
         # Some compound faults need fsync to be intercepted, so interception is requested for the whole type.

@@ -16,8 +16,7 @@ from typing import Any, TypeVar
 
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.context import FaultContext, FaultTargets
-from splitbrain.harness.faults.description_helpers import format_as_ms, format_nodes
+from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -26,19 +25,20 @@ from splitbrain.harness.faults.fault_type import (
     SampledFault,
     SchedulePolicy,
     SimulatedImplementation,
-    sample_targets,
+    pick_random_fault_target,
     shuffled_copy,
 )
-from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle, TargetsDownError
+from splitbrain.harness.faults.format_fault_descriptions import format_as_ms, format_nodes
+from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle, TargetsDownError
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.process.faketime import (
     CLOCK_MONOTONIC,
     CLOCK_REALTIME,
     ClockBusyError,
     ProcessClocks,
-    live_process_tree,
+    list_live_pids_in_tree,
 )
-from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext
+from splitbrain.harness.sim.env.fault_injection_primitives import SimulatedFault, SimulatedFaultContext
 from splitbrain.harness.sim.env.host import reschedule_timer
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
@@ -69,7 +69,7 @@ def apply_to_node_clocks(node: ClusterNode, operation: Callable[[ProcessClocks],
             if not is_serving:
                 break
             try:
-                for pid in live_process_tree(node.pid):
+                for pid in list_live_pids_in_tree(node.pid):
                     if pid not in results:
                         with closing(ProcessClocks(pid)) as clocks:
                             results[pid] = operation(clocks)
@@ -236,7 +236,7 @@ def _sample_clock_skew_for_chaos(rng: Random, node_ids: tuple[str, ...]) -> Samp
     kind = rng.choice(SKEW_KINDS)
     order = shuffled_copy(rng, node_ids)
     skew = _sample_skew_parameters(rng, kind, (-500_000, -50_000, 50_000, 1_000_000), (30, 100, 300, 1_000, 10_000))
-    return SampledFault(kind, sample_targets(rng), {"order": order, **skew})
+    return SampledFault(kind, pick_random_fault_target(rng), {"order": order, **skew})
 
 
 def _sample_clock_skew_variant(variant: str, rng: Random, _number: int) -> SampledFault:

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.context import FaultContext, FaultTargets
-from splitbrain.harness.faults.description_helpers import format_nodes
+from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -15,14 +14,19 @@ from splitbrain.harness.faults.fault_type import (
     SchedulePolicy,
     SimulatedImplementation,
     format_kind_and_targets,
-    sample_targets,
+    pick_random_fault_target,
 )
-from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle
-from splitbrain.harness.faults.packet_impairment import require_lossy_network
+from splitbrain.harness.faults.format_fault_descriptions import format_nodes
+from splitbrain.harness.faults.packet_impairment import get_network_with_packet_faults
 from splitbrain.harness.faults.partition import network_unsupported_reason
 from splitbrain.harness.faults.targets import select_links_of_target_nodes
+from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle
 from splitbrain.harness.net.interface import LossyNetwork
-from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext, break_peer_connection
+from splitbrain.harness.sim.env.fault_injection_primitives import (
+    SimulatedFault,
+    SimulatedFaultContext,
+    break_peer_connection,
+)
 from splitbrain.harness.util.errors import HostError
 
 
@@ -42,7 +46,7 @@ def _reset_unsupported_reason(ctx: FaultContext) -> str | None:
 
 def _run_real_reset(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
     """Resets the connections once, and reports how many connections the kernel has closed."""
-    network, pairs = require_lossy_network(ctx), ctx.partitions.edges_to_address_pairs(targets.edges)
+    network, pairs = get_network_with_packet_faults(ctx), ctx.partitions.edges_to_address_pairs(targets.edges)
 
     def try_to_reset_connections() -> Evidence | None:
         try:
@@ -100,7 +104,7 @@ RESET = FaultType(
         variants=("leader", "one", "all"),
     ),
     simulated=SimulatedImplementation(_inject_simulated_reset, _count_simulated_resets),
-    sample_for_chaos=lambda rng, _node_ids: SampledFault(None, sample_targets(rng), {}),
+    sample_for_chaos=lambda rng, _node_ids: SampledFault(None, pick_random_fault_target(rng), {}),
     select_edges=select_links_of_target_nodes,
     format_label=format_kind_and_targets,
     describe_start=lambda _fault, nodes, _resolved: f"the connections of {format_nodes(nodes)} break",

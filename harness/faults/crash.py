@@ -31,11 +31,9 @@ from splitbrain.harness.disk.crash_coverage import (
     syscall_of_crash_point,
 )
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.context import FaultContext, FaultTargets
+from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.crash_at_syscall import CRASH_METHODS, TRAP_MECHANISM, CrashSeries
-from splitbrain.harness.faults.crash_parameters import validate_crash_parameters
 from splitbrain.harness.faults.describe_crash import crashes_from_parameters, crashes_to_parameters, format_crash_label
-from splitbrain.harness.faults.description_helpers import format_nodes
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -44,14 +42,16 @@ from splitbrain.harness.faults.fault_type import (
     SchedulePolicy,
     SimulatedImplementation,
 )
+from splitbrain.harness.faults.format_fault_descriptions import format_nodes
 from splitbrain.harness.faults.kill import KILL, heal_simulated_kill, inject_simulated_kill
-from splitbrain.harness.faults.lifecycle import FaultLifecycle, await_serving
 from splitbrain.harness.faults.power_cut import (
     check_node_files_readable,
     mark_all_data_durable,
     sample_seed_for_surviving_writes,
 )
 from splitbrain.harness.faults.prepare_node_for_crash import CrashScript, list_node_states_to_crash_in
+from splitbrain.harness.faults.track_inject_and_heal import FaultLifecycle, wait_until_nodes_serve_again
+from splitbrain.harness.faults.validate_crash_parameters import validate_crash_parameters
 
 # Maps each kind of crash to the fault types that it needs. If the user excludes `power`, power crashes are off too.
 REQUIRED_TYPES_BY_KIND = {"kill": {"kill"}, "power": {"power"}, "stall": {"stall"}, "error": {"disk", "power"}}
@@ -110,7 +110,7 @@ def _run_real_crash(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fault
             ctx.disks.intercept_writes(victim.name, enabled=False)
             script.restart_victim()
     if series.crashes or has_side_effects:
-        await_serving(lifecycle, script.affected_nodes)
+        wait_until_nodes_serve_again(lifecycle, script.affected_nodes)
     else:
         lifecycle.report_phase(FaultPhase.NOT_REACHED, reason=NO_CRASH_POINT)
 
@@ -138,7 +138,7 @@ def _report_effect_without_crash(lifecycle: FaultLifecycle, script: CrashScript)
 
 
 def _report_first_start_crash(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
-    """Reports the crash that `harness/clusters/first_start_crash.py` has caused while the cluster was starting."""
+    """Reports the crash that `crash_during_first_boot.py` has caused while the cluster was starting."""
     point = lifecycle.fault.parameters.get("point")
     attempts = ctx.crash_coverage.attempts
     crashed_at = [attempt.fired_at for attempt in attempts if attempt.phase is NodePhase.FIRST_START]
@@ -147,7 +147,7 @@ def _report_first_start_crash(lifecycle: FaultLifecycle, ctx: FaultContext, targ
         return
     lifecycle.resolved["parameters"] = crashes_to_parameters(crashes_from_parameters(lifecycle.fault.parameters))
     lifecycle.report_phase(FaultPhase.TOOK_EFFECT, point=point, note="before the load began")
-    await_serving(lifecycle, [ctx.nodes[node] for node in targets.nodes])
+    wait_until_nodes_serve_again(lifecycle, [ctx.nodes[node] for node in targets.nodes])
 
 
 def _choose_phase_and_points(lifecycle: FaultLifecycle, ctx: FaultContext) -> CrashChoice | None:

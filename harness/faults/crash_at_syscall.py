@@ -15,17 +15,17 @@ from splitbrain.harness.disk.crash_coverage import (
     NodePhase,
     choose_crash_at_next_syscall,
 )
-from splitbrain.harness.disk.interface import TrapMode, TrapSpec, TrapState
+from splitbrain.harness.disk.disk_fault_interface import TrapMode, TrapSpec, TrapState
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.context import FaultContext
+from splitbrain.harness.faults.cluster_access_for_faults import FaultContext
 from splitbrain.harness.faults.describe_crash import Crash, crashes_from_parameters, crashes_to_parameters
 from splitbrain.harness.faults.kill import SIGKILL_EXIT_STATUS
-from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.faults.prepare_node_for_crash import (
     MANY_UPDATES_TIMEOUT_SECONDS,
     STEP_TIMEOUT_SECONDS,
     CrashScript,
 )
+from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle
 
 CRASH_METHODS = {
     "kill": {"kill before": TrapMode.BEFORE, "kill after": TrapMode.AFTER},

@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.disk.crash_coverage import NodePhase, fault_kind_of_crash_method
+from splitbrain.harness.disk.crash_coverage import NodePhase, parse_fault_kind_from_crash_method
 
 
 class Crash(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -71,7 +71,7 @@ def describe_crashes(node: str, parameters: Mapping[str, Any]) -> str | None:
     crashes = crashes_from_parameters(parameters)
     if not crashes:
         return None
-    verb = KIND_DESCRIPTIONS.get(fault_kind_of_crash_method(crashes[0].method), "crashed")
+    verb = KIND_DESCRIPTIONS.get(parse_fault_kind_from_crash_method(crashes[0].method), "crashed")
     return f"{node} {verb} {', and again '.join(map(_describe_crash_location, crashes))}"
 
 

@@ -14,10 +14,9 @@ from random import Random
 from typing import Any
 
 from splitbrain.harness.cluster import Fault
-from splitbrain.harness.disk.interface import SyncFault
+from splitbrain.harness.disk.disk_fault_interface import SyncFault
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.context import FaultContext, FaultTargets
-from splitbrain.harness.faults.description_helpers import format_nodes
+from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -27,15 +26,16 @@ from splitbrain.harness.faults.fault_type import (
     SchedulePolicy,
     SimulatedImplementation,
 )
-from splitbrain.harness.faults.lifecycle import (
+from splitbrain.harness.faults.format_fault_descriptions import format_nodes
+from splitbrain.harness.faults.power_cut import check_node_files_readable, mark_all_data_durable
+from splitbrain.harness.faults.track_inject_and_heal import (
     NO_FSYNC_CALLED,
     Evidence,
     FaultLifecycle,
     TargetsDownError,
-    await_serving,
+    wait_until_nodes_serve_again,
 )
-from splitbrain.harness.faults.power_cut import check_node_files_readable, mark_all_data_durable
-from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext, launch_node
+from splitbrain.harness.sim.env.fault_injection_primitives import SimulatedFault, SimulatedFaultContext, launch_node
 
 ERRNO_BY_KIND = {"full": errno.ENOSPC, "failing-sync": errno.EIO}
 DISK_ERROR_KINDS = tuple(ERRNO_BY_KIND)
@@ -80,7 +80,7 @@ def _run_real_disk_error(lifecycle: FaultLifecycle, ctx: FaultContext, targets: 
             FaultPhase.INSTALLED, mechanism="syncs return an error", nodes=sorted(failed_syncs_before)
         )
         lifecycle.await_effect_and_heal_request(probe_syncs_failed, reason=NO_FSYNC_CALLED)
-    await_serving(lifecycle, [node for node in nodes if node.name in failed_syncs_before])
+    wait_until_nodes_serve_again(lifecycle, [node for node in nodes if node.name in failed_syncs_before])
 
 
 def _inject_simulated_disk_error(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:

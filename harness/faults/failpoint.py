@@ -12,8 +12,7 @@ from random import Random
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.context import FaultContext, FaultTargets
-from splitbrain.harness.faults.description_helpers import format_nodes
+from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_type import (
     ChoiceParameter,
     FaultTimeRanges,
@@ -24,9 +23,10 @@ from splitbrain.harness.faults.fault_type import (
     SchedulePolicy,
     SimulatedImplementation,
 )
-from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle, await_serving
+from splitbrain.harness.faults.format_fault_descriptions import format_nodes
+from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle, wait_until_nodes_serve_again
 from splitbrain.harness.sim.env.admin_requests import is_leader, request_leadership_transfer, request_snapshot
-from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext, launch_node
+from splitbrain.harness.sim.env.fault_injection_primitives import SimulatedFault, SimulatedFaultContext, launch_node
 from splitbrain.harness.sim.env.host import SimulatedFailpoint
 
 BEFORE_VOTE = "before-vote"
@@ -97,7 +97,7 @@ def _run_real_failpoint(lifecycle: FaultLifecycle, ctx: FaultContext, targets: F
         mechanism = "a failpoint in the node"
         lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=mechanism, point=failpoint, act=action, nth=nth)
         lifecycle.await_effect_and_heal_request(probe_failpoint_fired)
-    await_serving(lifecycle, [node])
+    wait_until_nodes_serve_again(lifecycle, [node])
 
 
 def _provoke_rare_failpoint(ctx: FaultContext, node: str, failpoint: str) -> None:

@@ -12,10 +12,10 @@ from typing import Any, NamedTuple
 import msgspec
 
 from splitbrain.harness.cluster import Edge, Fault
-from splitbrain.harness.faults.context import FaultContext, FaultTargets
-from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle
+from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
+from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle
 from splitbrain.harness.nodes.cluster_node import ClusterNode
-from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext
+from splitbrain.harness.sim.env.fault_injection_primitives import SimulatedFault, SimulatedFaultContext
 
 EdgeSelector = Callable[[Fault, str, Sequence[str], str], list[Edge]]
 """Returns the directed links that a fault affects.
@@ -206,12 +206,12 @@ def shuffled_copy(rng: Random, names: Sequence[str]) -> tuple[str, ...]:
     return tuple(order)
 
 
-def sample_targets(rng: Random) -> tuple[str, ...]:
+def pick_random_fault_target(rng: Random) -> tuple[str, ...]:
     """Picks a random target for a simulated fault. The leader is twice as likely as any other target."""
     return (rng.choice(("leader", "leader", "one", "minority", "followers")),)
 
 
-def without_parameters(fault: Fault, *names: str) -> Fault:
+def copy_fault_without_parameters(fault: Fault, *names: str) -> Fault:
     """Returns a copy of the fault that lacks the named parameters."""
     parameters = {name: value for name, value in fault.parameters.items() if name not in names}
     return msgspec.structs.replace(fault, parameters=parameters)

@@ -15,8 +15,7 @@ from random import Random
 
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.context import FaultContext, FaultTargets
-from splitbrain.harness.faults.description_helpers import describe_crash_within_raft_step, format_nodes, is_or_are
+from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -24,12 +23,17 @@ from splitbrain.harness.faults.fault_type import (
     SampledFault,
     SchedulePolicy,
     SimulatedImplementation,
+    copy_fault_without_parameters,
     format_kind_and_targets,
-    without_parameters,
 )
-from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle, TargetsDownError
+from splitbrain.harness.faults.format_fault_descriptions import (
+    choose_is_or_are_by_count,
+    describe_crash_within_raft_step,
+    format_nodes,
+)
+from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle, TargetsDownError
 from splitbrain.harness.nodes.cluster_node import ClusterNode
-from splitbrain.harness.sim.env.fault_context import (
+from splitbrain.harness.sim.env.fault_injection_primitives import (
     SimulatedFault,
     SimulatedFaultContext,
     kill_node,
@@ -244,7 +248,7 @@ def _sample_kill_for_chaos(rng: Random, _node_ids: tuple[str, ...]) -> SampledFa
 def _translate_kill_for_real_nodes(fault: Fault) -> tuple[Fault | None, str | None]:
     """Turns a simulated kill in the middle of a Raft step into a plain kill, which is all that real nodes support."""
     if fault.parameters.get("effects"):
-        return without_parameters(fault, "effects"), "kill during a step happens between two steps"
+        return copy_fault_without_parameters(fault, "effects"), "kill during a step happens between two steps"
     return fault, None
 
 
@@ -269,6 +273,6 @@ KILL = FaultType(
     to_real_fault=_translate_kill_for_real_nodes,
     format_label=format_kind_and_targets,
     describe_start=lambda fault, nodes, _resolved: (
-        f"{format_nodes(nodes)} {is_or_are(nodes)} killed{describe_crash_within_raft_step(fault)}"
+        f"{format_nodes(nodes)} {choose_is_or_are_by_count(nodes)} killed{describe_crash_within_raft_step(fault)}"
     ),
 )

@@ -9,8 +9,7 @@ from typing import Any
 from splitbrain.harness.adapters.cluster_operator import OPERATOR_TIMEOUT_SECONDS
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.context import FaultContext, FaultTargets
-from splitbrain.harness.faults.description_helpers import format_nodes, is_or_are
+from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -19,9 +18,10 @@ from splitbrain.harness.faults.fault_type import (
     SchedulePolicy,
     SimulatedImplementation,
 )
-from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle
+from splitbrain.harness.faults.format_fault_descriptions import choose_is_or_are_by_count, format_nodes
+from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle
 from splitbrain.harness.sim.env.admin_requests import is_leader, request_leadership_transfer
-from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext
+from splitbrain.harness.sim.env.fault_injection_primitives import SimulatedFault, SimulatedFaultContext
 
 TRANSFER_METHODS = frozenset({"transfer_leadership"})
 TRANSFER_CONTRACT = (
@@ -106,7 +106,7 @@ def _sample_transfer_for_chaos(rng: Random, node_ids: tuple[str, ...]) -> Sample
 
 
 def _describe_transfer(fault: Fault, nodes: Sequence[str], _resolved: Mapping[str, Any]) -> str:
-    description = f"{format_nodes(nodes)} {is_or_are(nodes)} asked to transfer the leadership"
+    description = f"{format_nodes(nodes)} {choose_is_or_are_by_count(nodes)} asked to transfer the leadership"
     if transferee := fault.parameters.get("heir"):
         return f"{description} to {transferee}"
     return description

@@ -23,8 +23,7 @@ from splitbrain.harness.adapters.cluster_operator import (
 )
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.context import FaultContext, FaultTargets
-from splitbrain.harness.faults.description_helpers import format_nodes, is_or_are
+from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -35,7 +34,8 @@ from splitbrain.harness.faults.fault_type import (
     format_kind_and_targets,
     shuffled_copy,
 )
-from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle
+from splitbrain.harness.faults.format_fault_descriptions import choose_is_or_are_by_count, format_nodes
+from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle
 from splitbrain.harness.sim.env.admin_requests import (
     ADMIN_RETRY_INTERVAL_NS,
     is_leader,
@@ -43,7 +43,7 @@ from splitbrain.harness.sim.env.admin_requests import (
     request_membership_change,
     schedule_membership_restore,
 )
-from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext
+from splitbrain.harness.sim.env.fault_injection_primitives import SimulatedFault, SimulatedFaultContext
 from splitbrain.harness.sim.env.host import SimulatedHost
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.harness.util.threads import map_in_threads
@@ -70,7 +70,7 @@ def membership_unsupported_reason(ctx: FaultContext) -> str | None:
 
 
 @contextmanager
-def lock_and_restore_membership(lifecycle: FaultLifecycle, admin: ClusterOperator) -> Iterator[None]:
+def lock_membership_and_restore_on_exit(lifecycle: FaultLifecycle, admin: ClusterOperator) -> Iterator[None]:
     """Holds the lock on membership changes during the `with` block, and afterwards makes all nodes voters again."""
     restore_all_voters = partial(admin.reconcile_membership, admin.nodes, (), ANY_CONFIGURATION_INDEX)
     while not admin.membership_lock.acquire(timeout=OPERATOR_POLL_SECONDS):
@@ -94,7 +94,7 @@ def _run_real_membership_change(lifecycle: FaultLifecycle, ctx: FaultContext, ta
             remaining = [node for node in admin.nodes if node not in targets.nodes[:removed_count]]
             lifecycle.poll_for_result(partial(admin.reconcile_membership, remaining, (), ANY_CONFIGURATION_INDEX), 0)
 
-    with lock_and_restore_membership(lifecycle, admin):
+    with lock_membership_and_restore_on_exit(lifecycle, admin):
         old_membership = admin.fetch_membership()
         old_index = old_membership.index if old_membership else 0
         lifecycle.report_phase(
@@ -212,7 +212,7 @@ def _describe_membership_change(fault: Fault, nodes: Sequence[str], _resolved: M
             description += f", with {join_with_and(sorted(learners))} as learners"
         return description
     suffix = {SHRINK: ", one after the other", HASTY: ", and a second change follows at once"}.get(fault.kind, "")
-    return f"{format_nodes(nodes)} {is_or_are(nodes)} asked to leave the cluster{suffix}"
+    return f"{format_nodes(nodes)} {choose_is_or_are_by_count(nodes)} asked to leave the cluster{suffix}"
 
 
 MEMBERS = FaultType(

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from random import Random
 
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.context import FaultContext, FaultTargets
+from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -21,14 +21,14 @@ from splitbrain.harness.faults.fault_type import (
     SchedulePolicy,
     SimulatedImplementation,
 )
-from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.faults.packet_impairment import (
+    build_packet_impairment_settings,
     heal_simulated_impairment,
-    impairment_from_fault,
     inject_simulated_impairment,
 )
 from splitbrain.harness.faults.partition import network_unsupported_reason, select_initially_reachable_pairs
 from splitbrain.harness.faults.targets import select_links_of_target_nodes
+from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle
 from splitbrain.harness.net.interface import AddressPair
 from splitbrain.harness.net.partitions import PROBE_TIMEOUT_SECONDS, PartitionTracker
 
@@ -124,7 +124,7 @@ def _run_real_delay(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fault
     pairs = ctx.partitions.edges_to_address_pairs(targets.edges)
     prober = _DelayProber(ctx.partitions, pairs, delay_ms, jitter_ms)
     prober.measure_baseline()
-    impairment = impairment_from_fault(fault)
+    impairment = build_packet_impairment_settings(fault)
     network.add_impairment(pairs, impairment)
     with lifecycle.heal_on_exit(lambda: network.remove_impairment(pairs, impairment)):
         lifecycle.report_phase(

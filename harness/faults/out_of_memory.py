@@ -11,8 +11,7 @@ from typing import Any
 
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.context import FaultContext, FaultTargets
-from splitbrain.harness.faults.description_helpers import format_nodes
+from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -21,8 +20,14 @@ from splitbrain.harness.faults.fault_type import (
     SchedulePolicy,
     SimulatedImplementation,
 )
+from splitbrain.harness.faults.format_fault_descriptions import format_nodes
 from splitbrain.harness.faults.kill import heal_simulated_kill, inject_simulated_kill
-from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle, TargetsDownError, await_serving
+from splitbrain.harness.faults.track_inject_and_heal import (
+    Evidence,
+    FaultLifecycle,
+    TargetsDownError,
+    wait_until_nodes_serve_again,
+)
 from splitbrain.harness.nodes.cluster_node import EXIT_TIMEOUT_SECONDS, ClusterNode
 from splitbrain.harness.process.memory_limits import (
     MemoryLimits,
@@ -101,7 +106,7 @@ def _run_real_out_of_memory(lifecycle: FaultLifecycle, ctx: FaultContext, target
         lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=mechanism)
         lifecycle.wait_for_heal_request(OOM_KILL_DELAY_SECONDS)
         lifecycle.await_effect_and_heal_request(kill_largest_processes)
-    await_serving(lifecycle, nodes)
+    wait_until_nodes_serve_again(lifecycle, nodes)
 
 
 def _restore_memory_limits(node: ClusterNode, original_limits_by_pid: Mapping[int, MemoryLimits]) -> None:

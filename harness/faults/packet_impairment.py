@@ -23,7 +23,7 @@ import msgspec
 
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.context import FaultContext, FaultTargets
+from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -33,9 +33,9 @@ from splitbrain.harness.faults.fault_type import (
     SchedulePolicy,
     SimulatedImplementation,
 )
-from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.faults.partition import network_unsupported_reason, select_initially_reachable_pairs
 from splitbrain.harness.faults.targets import select_links_of_target_nodes
+from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle
 from splitbrain.harness.net.interface import (
     PROBE_BURST_INTERVAL_SECONDS,
     AddressPair,
@@ -44,7 +44,7 @@ from splitbrain.harness.net.interface import (
     Network,
     ProbeArrival,
 )
-from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext
+from splitbrain.harness.sim.env.fault_injection_primitives import SimulatedFault, SimulatedFaultContext
 from splitbrain.harness.sim.env.network import SimulatedLink
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.units import MILLISECOND
@@ -71,7 +71,7 @@ SUPPORT_CHECK_TIMEOUT_SECONDS = 0.05
 MEAN_MESSAGE_BYTES = 300
 
 
-def require_lossy_network(ctx: FaultContext) -> LossyNetwork:
+def get_network_with_packet_faults(ctx: FaultContext) -> LossyNetwork:
     """Returns the cluster's network, and asserts that it supports packet-level faults such as loss."""
     network = ctx.partitions.network
     assert isinstance(network, LossyNetwork)
@@ -109,7 +109,7 @@ def add_impairment_or_roll_back(network: Network, pairs: Sequence[AddressPair], 
         raise
 
 
-def impairment_from_fault(fault: Fault) -> Impairment:
+def build_packet_impairment_settings(fault: Fault) -> Impairment:
     """Converts a fault's parameters to the impairment that the network daemon applies. Zero values are left out."""
     parameters = fault.parameters
     impairment = {name: float(parameters.get(name, 0.0)) for name in (*PROBABILITY_PARAMETERS, *OPTIONAL_PARAMETERS)}
@@ -165,7 +165,9 @@ def _send_probe_bursts(ctx: FaultContext, pairs: Sequence[AddressPair]) -> tuple
     Returns the combined counts, and the pairs on which every probe was lost.
     """
     unblocked = ctx.partitions.filter_unpartitioned(pairs)
-    arrivals_by_pair = require_lossy_network(ctx).send_probe_burst(unblocked, PROBES_PER_BURST, BURST_TIMEOUT_SECONDS)
+    arrivals_by_pair = get_network_with_packet_faults(ctx).send_probe_burst(
+        unblocked, PROBES_PER_BURST, BURST_TIMEOUT_SECONDS
+    )
     # Another fault may have partitioned some pairs during the burst, which would make their results meaningless.
     still_unblocked = ctx.partitions.filter_unpartitioned(unblocked)
     counts, dead_pairs = ProbeCounts(), []
@@ -181,7 +183,7 @@ def _send_probe_bursts(ctx: FaultContext, pairs: Sequence[AddressPair]) -> tuple
 
 def _run_real_impairment(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
     """Impairs the links until the fault is healed. Bursts of probes confirm both the impairment and its removal."""
-    network, impairment = require_lossy_network(ctx), impairment_from_fault(lifecycle.fault)
+    network, impairment = get_network_with_packet_faults(ctx), build_packet_impairment_settings(lifecycle.fault)
     pairs = ctx.partitions.edges_to_address_pairs(targets.edges)
     probed_pairs = select_initially_reachable_pairs(ctx.partitions, pairs)
 
@@ -243,7 +245,7 @@ def inject_simulated_impairment(_ctx: SimulatedFaultContext, active_fault: Simul
 def heal_simulated_impairment(_ctx: SimulatedFaultContext, active_fault: SimulatedFault) -> Evidence:
     for link in active_fault.links:
         _adjust_link_impairment(link, active_fault.fault, -1)
-    if not impairment_from_fault(active_fault.fault):
+    if not build_packet_impairment_settings(active_fault.fault):
         return {"messages": 0}
     return {"messages": _count_affected_messages(active_fault) - active_fault.saved_state["affected_before"]}
 
@@ -269,7 +271,7 @@ def _sample_impairment_for_chaos(rng: Random, _node_ids: tuple[str, ...]) -> Sam
 
 
 def _translate_impairment_for_real_nodes(fault: Fault) -> tuple[Fault | None, str | None]:
-    if not impairment_from_fault(fault):
+    if not build_packet_impairment_settings(fault):
         return None, "it does nothing"
     return fault, None
 

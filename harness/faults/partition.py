@@ -31,8 +31,7 @@ from typing import Any
 
 from splitbrain.harness.cluster import Edge, Fault
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.context import FaultContext, FaultTargets
-from splitbrain.harness.faults.description_helpers import is_or_are
+from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_type import (
     ChoiceParameter,
     FaultTimeRanges,
@@ -42,14 +41,15 @@ from splitbrain.harness.faults.fault_type import (
     SampledFault,
     SchedulePolicy,
     SimulatedImplementation,
+    copy_fault_without_parameters,
     shuffled_copy,
-    without_parameters,
 )
-from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle
+from splitbrain.harness.faults.format_fault_descriptions import choose_is_or_are_by_count
 from splitbrain.harness.faults.targets import edges_between, resolve_targets
+from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle
 from splitbrain.harness.net.interface import AddressPair
 from splitbrain.harness.net.partitions import PartitionTracker
-from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext
+from splitbrain.harness.sim.env.fault_injection_primitives import SimulatedFault, SimulatedFaultContext
 from splitbrain.harness.sim.env.network import SimulatedLink
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.harness.util.units import MILLISECOND
@@ -363,7 +363,7 @@ def _translate_partition_for_real_nodes(fault: Fault) -> tuple[Fault | None, str
     `hold` delivers blocked messages after the partition. On real nodes, TCP retransmits them anyway.
     """
     if fault.parameters.get("hold"):
-        return without_parameters(fault, "hold"), "what the cut held back until its end is dropped"
+        return copy_fault_without_parameters(fault, "hold"), "what the cut held back until its end is dropped"
     return fault, None
 
 
@@ -391,7 +391,7 @@ def describe_blocked_links(links: Sequence[Sequence[str]]) -> str:
     groups = [(tuple(receivers), sources) for sources, receivers in receivers_by_sources.items()]
     if len(groups) == 2 and groups[0] == groups[1][::-1]:
         smaller, larger = sorted(groups[0], key=lambda side: (len(side), side))
-        return f"{join_with_and(smaller)} {is_or_are(smaller)} cut off from {join_with_and(larger)}"
+        return f"{join_with_and(smaller)} {choose_is_or_are_by_count(smaller)} cut off from {join_with_and(larger)}"
     clauses = []
     for receivers, sources in groups:
         verb = "hear" if len(receivers) > 1 else "hears"

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.context import FaultContext, FaultTargets
-from splitbrain.harness.faults.description_helpers import format_nodes, is_or_are
+from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -13,10 +12,11 @@ from splitbrain.harness.faults.fault_type import (
     SchedulePolicy,
     SimulatedImplementation,
     format_kind_and_targets,
-    sample_targets,
+    pick_random_fault_target,
 )
-from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle, TargetsDownError
-from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext
+from splitbrain.harness.faults.format_fault_descriptions import choose_is_or_are_by_count, format_nodes
+from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle, TargetsDownError
+from splitbrain.harness.sim.env.fault_injection_primitives import SimulatedFault, SimulatedFaultContext
 from splitbrain.harness.sim.env.host import resume_host
 from splitbrain.harness.util.text import join_with_and
 
@@ -103,8 +103,8 @@ PAUSE = FaultType(
         ),
         variants=("leader", "one", "minority"),
     ),
-    sample_for_chaos=lambda rng, _node_ids: SampledFault(None, sample_targets(rng), {}),
+    sample_for_chaos=lambda rng, _node_ids: SampledFault(None, pick_random_fault_target(rng), {}),
     format_label=format_kind_and_targets,
-    describe_start=lambda _fault, nodes, _resolved: f"{format_nodes(nodes)} {is_or_are(nodes)} paused",
-    describe_end=lambda _fault, nodes, _resolved: f"{join_with_and(nodes)} {is_or_are(nodes)} resumed",
+    describe_start=lambda _fault, nodes, _resolved: f"{format_nodes(nodes)} {choose_is_or_are_by_count(nodes)} paused",
+    describe_end=lambda _fault, nodes, _resolved: f"{join_with_and(nodes)} {choose_is_or_are_by_count(nodes)} resumed",
 )

@@ -4,8 +4,8 @@ Only a power cut exposes a node that acknowledges an update before it is on disk
 in the page cache.
 
 A real node is killed, and the writes that it never synced are then removed from its files (see
-`harness/disk/interface.py`). If the parameter `survives` is not 0, it seeds a random choice of unsynced writes that
-survive, some of them torn.
+`harness/disk/disk_fault_interface.py`). If the parameter `survives` is not 0, it seeds a random choice of unsynced
+writes that survive, some of them torn.
 
 The kind `unsynced-names` cuts the power of all nodes and follows POSIX strictly: a file's creation, rename or removal
 is undone unless its directory was synced. ext4 and XFS guarantee more and many stores rely on that, so this kind runs
@@ -22,8 +22,7 @@ import msgspec
 
 from splitbrain.harness.cluster import ClusterError, Fault, Trigger
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.context import FaultContext, FaultTargets
-from splitbrain.harness.faults.description_helpers import describe_crash_within_raft_step, format_nodes
+from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -31,16 +30,17 @@ from splitbrain.harness.faults.fault_type import (
     SampledFault,
     SchedulePolicy,
     SimulatedImplementation,
+    copy_fault_without_parameters,
     shuffled_copy,
-    without_parameters,
 )
+from splitbrain.harness.faults.format_fault_descriptions import describe_crash_within_raft_step, format_nodes
 from splitbrain.harness.faults.kill import (
     KILL_VARIANTS,
     heal_simulated_kill,
     inject_simulated_kill,
     kill_and_restart_nodes,
 )
-from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle
+from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle
 from splitbrain.harness.util.threads import map_in_threads
 from splitbrain.harness.util.units import SECOND
 
@@ -118,11 +118,11 @@ def _sample_power_cut_for_chaos(rng: Random, node_ids: tuple[str, ...]) -> Sampl
 def _translate_power_cut_for_real_nodes(fault: Fault) -> tuple[Fault | None, str | None]:
     if isinstance(fault.at, Trigger):
         # A power cut needs time to prepare, but a triggered fault must start at once, so it becomes a plain kill.
-        kill = msgspec.structs.replace(without_parameters(fault, "effects"), family="kill", kind="kill")
+        kill = msgspec.structs.replace(copy_fault_without_parameters(fault, "effects"), family="kill", kind="kill")
         return kill, "power failure becomes kill -9: unsynced data survives it"
     if fault.parameters.get("effects"):
         # Only the simulator can kill a node in the middle of a Raft step, so the parameter for that is dropped.
-        return without_parameters(fault, "effects"), "a power cut during a step happens between two steps"
+        return copy_fault_without_parameters(fault, "effects"), "a power cut during a step happens between two steps"
     return fault, None
 
 

@@ -8,8 +8,7 @@ from __future__ import annotations
 
 from splitbrain.harness.adapters.cluster_operator import OPERATOR_TIMEOUT_SECONDS
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.context import FaultContext, FaultTargets
-from splitbrain.harness.faults.description_helpers import format_nodes
+from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -18,14 +17,15 @@ from splitbrain.harness.faults.fault_type import (
     SimulatedImplementation,
     format_kind_and_targets,
 )
-from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle
+from splitbrain.harness.faults.format_fault_descriptions import format_nodes
 from splitbrain.harness.faults.membership import (
     ANY_CONFIGURATION_INDEX,
     MEMBERSHIP_CONTRACT,
     MEMBERSHIP_METHODS,
-    lock_and_restore_membership,
+    lock_membership_and_restore_on_exit,
     membership_unsupported_reason,
 )
+from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle
 from splitbrain.harness.nodes.cluster_node import JOINING_NODE, ClusterNode
 from splitbrain.harness.sim.env.admin_requests import (
     ADMIN_RETRY_INTERVAL_NS,
@@ -34,7 +34,7 @@ from splitbrain.harness.sim.env.admin_requests import (
     request_membership_change,
     schedule_membership_restore,
 )
-from splitbrain.harness.sim.env.fault_context import (
+from splitbrain.harness.sim.env.fault_injection_primitives import (
     SimulatedFault,
     SimulatedFaultContext,
     kill_node,
@@ -47,7 +47,7 @@ def _run_real_replacement(lifecycle: FaultLifecycle, ctx: FaultContext, targets:
     """Replaces one node. The evidence is the configuration without the node, and the number of deleted files."""
     admin, node = ctx.admin, ctx.nodes[targets.nodes[0]]
     other_nodes = [name for name in admin.nodes if name != node.name]
-    with lock_and_restore_membership(lifecycle, admin):
+    with lock_membership_and_restore_on_exit(lifecycle, admin):
         mechanism = "the node is removed from the configuration, and restarts with an empty data folder"
         lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=mechanism)
         removal_evidence = lifecycle.poll_for_result(

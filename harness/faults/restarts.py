@@ -15,8 +15,7 @@ from typing import Any
 
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.context import FaultContext, FaultTargets
-from splitbrain.harness.faults.description_helpers import format_nodes
+from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -25,10 +24,21 @@ from splitbrain.harness.faults.fault_type import (
     SchedulePolicy,
     SimulatedImplementation,
 )
-from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle, TargetsDownError, await_serving
+from splitbrain.harness.faults.format_fault_descriptions import format_nodes
+from splitbrain.harness.faults.track_inject_and_heal import (
+    Evidence,
+    FaultLifecycle,
+    TargetsDownError,
+    wait_until_nodes_serve_again,
+)
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.sim.env.admin_requests import is_leader
-from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext, kill_node, launch_node
+from splitbrain.harness.sim.env.fault_injection_primitives import (
+    SimulatedFault,
+    SimulatedFaultContext,
+    kill_node,
+    launch_node,
+)
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
 TARGET_BY_KIND = {"rolling": "all", "succession": "all", "crash-loop": "one"}
@@ -71,7 +81,7 @@ def _run_real_restarts(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fa
         raise TargetsDownError
     lifecycle.report_phase(FaultPhase.TOOK_EFFECT, deaths=dict(kill_counts))
     lifecycle.wait_for_heal_request()
-    await_serving(lifecycle, nodes)
+    wait_until_nodes_serve_again(lifecycle, nodes)
 
 
 def _restart_each_new_leader(

@@ -26,7 +26,12 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.cluster import Fault, FaultTime
-from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES, SCHEDULABLE_TYPES, fault_type_of, schedule_policy_for
+from splitbrain.harness.faults.catalog import (
+    NODE_KILLING_TYPES,
+    SCHEDULABLE_TYPES,
+    get_scheduling_rules,
+    parse_fault_type_from_name,
+)
 from splitbrain.harness.faults.fault_type import SchedulePolicy, shuffled_copy
 from splitbrain.harness.util.units import SECOND
 
@@ -92,7 +97,7 @@ def generate_schedule(
         return _map_fault_times(unscaled, lambda time_ns: start_ns + round(time_ns * time_scale))
     settings = _ScheduleSettings(seed, fault_names, tuple(node_ids), start_ns, end_ns)
     # Partitions are generated first (in catalog order), because kills are timed to happen during partitions.
-    fault_types = sorted(dict.fromkeys(map(fault_type_of, fault_names)), key=SCHEDULABLE_TYPES.index)
+    fault_types = sorted(dict.fromkeys(map(parse_fault_type_from_name, fault_names)), key=SCHEDULABLE_TYPES.index)
     faults: list[Fault] = []
     for fault_type in fault_types:
         outages: list[Fault] = []
@@ -196,7 +201,7 @@ def _generate_timeline(
     is down cannot be killed.
     """
     rng = Random(f"{settings.seed}/nemesis/{fault_type}")  # noqa: S311 - not used for security
-    policy = schedule_policy_for(fault_type, settings.fault_names)
+    policy = get_scheduling_rules(fault_type, settings.fault_names)
     timing = policy.timing
     mean_cycle_ns = round((sum(timing.gap_seconds) + sum(timing.duration_seconds)) / 2 * SECOND)
     first_delay_ns = min(timing.first_delay_seconds * SECOND, timing.max_first_delay_share * settings.period_ns)

@@ -7,10 +7,9 @@ from __future__ import annotations
 
 from random import Random
 
-from splitbrain.harness.disk.interface import SyncFault
+from splitbrain.harness.disk.disk_fault_interface import SyncFault
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.context import FaultContext, FaultTargets
-from splitbrain.harness.faults.description_helpers import format_as_ms, format_nodes
+from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -19,10 +18,11 @@ from splitbrain.harness.faults.fault_type import (
     SampledFault,
     SchedulePolicy,
     SimulatedImplementation,
-    sample_targets,
+    pick_random_fault_target,
 )
-from splitbrain.harness.faults.lifecycle import NO_FSYNC_CALLED, Evidence, FaultLifecycle
-from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext
+from splitbrain.harness.faults.format_fault_descriptions import format_as_ms, format_nodes
+from splitbrain.harness.faults.track_inject_and_heal import NO_FSYNC_CALLED, Evidence, FaultLifecycle
+from splitbrain.harness.sim.env.fault_injection_primitives import SimulatedFault, SimulatedFaultContext
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
 
@@ -86,7 +86,7 @@ def _sample_slow_fsync_variant(target: str, rng: Random, _number: int) -> Sample
 
 def _sample_slow_fsync_for_chaos(rng: Random, _node_ids: tuple[str, ...]) -> SampledFault:
     delay_ns = rng.choice((20, 200, 2_000)) * MILLISECOND
-    return SampledFault(None, sample_targets(rng), {"slow_ns": delay_ns})
+    return SampledFault(None, pick_random_fault_target(rng), {"slow_ns": delay_ns})
 
 
 STALL = FaultType(

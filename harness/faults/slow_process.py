@@ -9,8 +9,7 @@ from __future__ import annotations
 from random import Random
 
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.context import FaultContext, FaultTargets
-from splitbrain.harness.faults.description_helpers import format_as_ms, format_nodes
+from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -19,11 +18,12 @@ from splitbrain.harness.faults.fault_type import (
     SampledFault,
     SchedulePolicy,
     SimulatedImplementation,
-    sample_targets,
+    pick_random_fault_target,
 )
-from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle, await_serving
+from splitbrain.harness.faults.format_fault_descriptions import format_as_ms, format_nodes
+from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle, wait_until_nodes_serve_again
 from splitbrain.harness.nodes.cluster_node import ClusterNode
-from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext
+from splitbrain.harness.sim.env.fault_injection_primitives import SimulatedFault, SimulatedFaultContext
 from splitbrain.harness.util.threads import map_in_threads
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
@@ -56,7 +56,7 @@ def _run_real_slowdown(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fa
             lifecycle.report_phase(FaultPhase.TOOK_EFFECT, stops=dict(stop_counts))
     if not took_effect:
         lifecycle.report_phase(FaultPhase.NO_EFFECT, stops=dict(stop_counts))
-    await_serving(lifecycle, nodes, stops=dict(stop_counts))
+    wait_until_nodes_serve_again(lifecycle, nodes, stops=dict(stop_counts))
 
 
 def _inject_simulated_slowdown(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
@@ -80,7 +80,7 @@ def _sample_slowdown_variant(target: str, rng: Random, _number: int) -> SampledF
 
 def _sample_slowdown_for_chaos(rng: Random, _node_ids: tuple[str, ...]) -> SampledFault:
     slowdown_ns = rng.choice((1, 5, 30)) * MILLISECOND
-    return SampledFault(None, sample_targets(rng), {"turn_ns": slowdown_ns})
+    return SampledFault(None, pick_random_fault_target(rng), {"turn_ns": slowdown_ns})
 
 
 SLOW = FaultType(

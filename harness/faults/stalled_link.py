@@ -9,8 +9,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.context import FaultContext, FaultTargets
-from splitbrain.harness.faults.description_helpers import format_nodes
+from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -19,9 +18,9 @@ from splitbrain.harness.faults.fault_type import (
     SchedulePolicy,
     SimulatedImplementation,
     format_kind_and_targets,
-    sample_targets,
+    pick_random_fault_target,
 )
-from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle
+from splitbrain.harness.faults.format_fault_descriptions import format_nodes
 from splitbrain.harness.faults.packet_impairment import add_impairment_or_roll_back
 from splitbrain.harness.faults.partition import (
     EXTERNAL_PARTITION_METHODS,
@@ -31,6 +30,7 @@ from splitbrain.harness.faults.partition import (
     select_initially_reachable_pairs,
 )
 from splitbrain.harness.faults.targets import select_links_of_target_nodes
+from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle
 from splitbrain.harness.net.interface import AddressPair, LossyNetwork, Network
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.text import join_with_and
@@ -98,7 +98,7 @@ CLOG = FaultType(
         sample_variant=lambda target, _rng, _number: SampledFault(None, (target,), {"hold": True}),
     ),
     simulated=SimulatedImplementation(inject_simulated_partition, heal_simulated_partition),
-    sample_for_chaos=lambda rng, _node_ids: SampledFault(None, sample_targets(rng), {"hold": True}),
+    sample_for_chaos=lambda rng, _node_ids: SampledFault(None, pick_random_fault_target(rng), {"hold": True}),
     select_edges=select_links_of_target_nodes,
     format_label=format_kind_and_targets,
     describe_start=lambda _fault, nodes, _resolved: f"messages to and from {format_nodes(nodes)} are held back",

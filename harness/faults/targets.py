@@ -47,7 +47,7 @@ def edges_between(left: Sequence[str], right: Sequence[str]) -> list[Edge]:
     return [(a, b) for a in left for b in right] + [(b, a) for a in left for b in right]
 
 
-def edges_touching(nodes: Sequence[str], node_ids: Sequence[str]) -> list[Edge]:
+def list_links_to_or_from_nodes(nodes: Sequence[str], node_ids: Sequence[str]) -> list[Edge]:
     """Returns all links of the cluster that start or end at one of `nodes`."""
     return [(a, b) for a in node_ids for b in node_ids if a != b and (a in nodes or b in nodes)]
 
@@ -55,8 +55,8 @@ def edges_touching(nodes: Sequence[str], node_ids: Sequence[str]) -> list[Edge]:
 def select_links_of_target_nodes(fault: Fault, leader: str, order: Sequence[str], _previous_leader: str) -> list[Edge]:
     """Returns all links to and from the fault's target nodes. A fault without targets affects every link."""
     if not fault.targets:
-        return edges_touching(order, order)
-    return edges_touching(resolve_targets(fault, leader, order), order)
+        return list_links_to_or_from_nodes(order, order)
+    return list_links_to_or_from_nodes(resolve_targets(fault, leader, order), order)
 
 
 def resolve_event_dependent_targets(

@@ -25,8 +25,8 @@ import msgspec
 from splitbrain.harness.cluster import Fault, FaultProgress, FaultTime, Trigger
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, describe_fault
-from splitbrain.harness.faults.description_helpers import describe_trigger
-from splitbrain.harness.faults.fault_sequencer import FaultSequencer
+from splitbrain.harness.faults.format_fault_descriptions import describe_trigger
+from splitbrain.harness.faults.prevent_fault_overlap import FaultSequencer
 from splitbrain.harness.faults.targets import affected_nodes, resolve_event_dependent_targets
 from splitbrain.harness.util.units import MILLISECOND, NEVER_NS, SECOND
 
@@ -310,20 +310,22 @@ def remove_dangling_references(faults: Sequence[Fault], faults_end_ns: int) -> t
     while True:
         fault_ids = {fault.id for fault in remaining}
         startable = [
-            fault for fault in remaining if awaited_fault_ids(fault.at) | _fault_ids_in_targets(fault) <= fault_ids
+            fault
+            for fault in remaining
+            if list_faults_awaited_by_trigger(fault.at) | _fault_ids_in_targets(fault) <= fault_ids
         ]
         if len(startable) == len(remaining):
             break
         remaining = startable
     schedule = []
     for fault in remaining:
-        if isinstance(fault.until, Trigger) and not awaited_fault_ids(fault.until) <= fault_ids:
+        if isinstance(fault.until, Trigger) and not list_faults_awaited_by_trigger(fault.until) <= fault_ids:
             fault = msgspec.structs.replace(fault, until=min(fault.until.within or faults_end_ns, faults_end_ns))
         schedule.append(fault)
     return tuple(schedule)
 
 
-def awaited_fault_ids(fault_time: FaultTime) -> set[str]:
+def list_faults_awaited_by_trigger(fault_time: FaultTime) -> set[str]:
     """Returns the id of the fault that a trigger waits for, such as {"f3"} for `f3:healed`, or an empty set."""
     if not isinstance(fault_time, Trigger) or ":" not in fault_time.on:
         return set()
@@ -335,7 +337,7 @@ def _fault_ids_in_targets(fault: Fault) -> set[str]:
     return {target[1:] for target in fault.targets if target.startswith("$")}
 
 
-def trigger_latency_warning(schedule: Sequence[Fault], event_latency_ns: int) -> str | None:
+def warn_if_trigger_delay_too_short(schedule: Sequence[Fault], event_latency_ns: int) -> str | None:
     """Returns a warning if a trigger's delay is shorter than the time that the cluster needs to report an event."""
     late_faults = [
         fault

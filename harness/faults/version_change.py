@@ -12,8 +12,7 @@ from typing import Any
 
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.context import FaultContext, FaultTargets
-from splitbrain.harness.faults.description_helpers import format_nodes
+from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -22,9 +21,20 @@ from splitbrain.harness.faults.fault_type import (
     SchedulePolicy,
     SimulatedImplementation,
 )
-from splitbrain.harness.faults.lifecycle import Evidence, FaultLifecycle, TargetsDownError, await_serving
+from splitbrain.harness.faults.format_fault_descriptions import format_nodes
+from splitbrain.harness.faults.track_inject_and_heal import (
+    Evidence,
+    FaultLifecycle,
+    TargetsDownError,
+    wait_until_nodes_serve_again,
+)
 from splitbrain.harness.nodes.cluster_node import OTHER_BUILD, PRIMARY_BUILD, ClusterNode
-from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext, kill_node, launch_node
+from splitbrain.harness.sim.env.fault_injection_primitives import (
+    SimulatedFault,
+    SimulatedFaultContext,
+    kill_node,
+    launch_node,
+)
 from splitbrain.harness.util.units import MILLISECOND
 
 TARGET_BY_KIND = {"upgrade": "all", "mixed": "minority", "downgrade": "all"}
@@ -88,7 +98,7 @@ def _run_real_version_change(lifecycle: FaultLifecycle, ctx: FaultContext, targe
         for node in nodes:
             switch_build_and_await_serving(node)
         lifecycle.await_effect_and_heal_request(probe_all_processes_replaced)
-    await_serving(lifecycle, nodes)
+    wait_until_nodes_serve_again(lifecycle, nodes)
 
 
 def _inject_simulated_version_change(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:

@@ -21,7 +21,7 @@ AddressPair = tuple[str, str]
 """A source and a target IP address, which identify one direction of a link."""
 
 Impairment = dict[str, float]
-"""The parameters of one packet fault, such as {"delay": 0.1}. `netns/impairment_daemon.py` lists the keys."""
+"""The parameters of one packet fault, such as {"delay": 0.1}. `netns/packet_fault_daemon.py` lists the keys."""
 
 ProbeArrival = tuple[int, float]
 """The sequence number of a probe that arrived, and its latency in milliseconds."""

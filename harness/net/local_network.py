@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import IO, ClassVar
 
 from splitbrain.harness.net.interface import Network
-from splitbrain.harness.net.remote_network import RemoteNetwork
+from splitbrain.harness.net.network_rpc_client import RemoteNetwork
 from splitbrain.harness.process.rpc_client import DaemonProcess
 from splitbrain.harness.process.rpc_server import RpcCall
 from splitbrain.harness.util.errors import HostError
@@ -100,7 +100,7 @@ class NamespaceNetwork(LocalNetwork):
     """Puts each address into its own network namespace, and connects the namespaces with a bridge."""
 
     daemon_name = "the network namespace daemon"
-    daemon_module = "splitbrain.harness.net.netns.daemon"
+    daemon_module = "splitbrain.harness.net.netns.network_namespace_daemon"
 
     def add_address(self, address: str) -> None:
         self.rpc.call_method("add_address", address)
@@ -110,4 +110,4 @@ class ProxyNetwork(LocalNetwork):
     """Uses loopback addresses, and routes the TCP connections between them through relays."""
 
     daemon_name = "the proxy daemon"
-    daemon_module = "splitbrain.harness.net.proxy.daemon"
+    daemon_module = "splitbrain.harness.net.proxy.tcp_proxy_daemon"

@@ -18,7 +18,7 @@ import msgspec
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.containers.images import Image
-from splitbrain.harness.nodes.node_output import NodeOutput
+from splitbrain.harness.nodes.extract_node_errors import NodeOutput
 
 Result = TypeVar("Result")
 

@@ -21,7 +21,7 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.process.orphans import process_start_ticks
+from splitbrain.harness.process.clean_up_orphan_processes import read_process_start_time
 from splitbrain.harness.util.errors import HostError
 
 CLOCK_REALTIME = time.CLOCK_REALTIME
@@ -203,14 +203,14 @@ class ProcessClocks:
         os.close(self._memory_fd)
 
 
-def live_process_tree(root_pid: int) -> list[int]:
+def list_live_pids_in_tree(root_pid: int) -> list[int]:
     """Returns the ids of a process and its descendants, without zombies."""
     pids = [root_pid]
     for pid in pids:
         with suppress(FileNotFoundError, ProcessLookupError):
             for task in Path(f"/proc/{pid}/task").iterdir():
                 pids += [int(child) for child in (task / "children").read_text(encoding="ascii").split()]
-    return [pid for pid in pids if process_start_ticks(pid)]
+    return [pid for pid in pids if read_process_start_time(pid)]
 
 
 def _find_vdso(pid: int) -> tuple[int, int]:

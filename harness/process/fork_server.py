@@ -2,7 +2,7 @@
 
 Starting Python and importing a daemon costs as much CPU time as several seconds of the daemon's work. With this server,
 a series of runs pays that cost only once. The server has a single thread and holds no state of any cluster. Its client
-is `fork_client.py`.
+is `fork_server_client.py`.
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ import os
 import socket
 from functools import partial
 
-from splitbrain.harness.process.forking import run_module_main, start_forked
 from splitbrain.harness.process.rpc_server import RpcCall, RpcServer
+from splitbrain.harness.process.run_in_forked_child import run_module_main, start_forked_child
 
 
 def _handle_fork_or_wait(call: RpcCall, fds: list[int]) -> int:
@@ -23,7 +23,9 @@ def _handle_fork_or_wait(call: RpcCall, fds: list[int]) -> int:
         return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
     (module_name,) = call.arguments
     control_fd, log_fd = fds
-    return start_forked(partial(run_module_main, importlib.import_module(module_name)), (control_fd, log_fd, log_fd))
+    return start_forked_child(
+        partial(run_module_main, importlib.import_module(module_name)), (control_fd, log_fd, log_fd)
+    )
 
 
 if __name__ == "__main__":

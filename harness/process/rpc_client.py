@@ -17,7 +17,7 @@ from typing import IO, Any
 import msgspec
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.process.fork_client import FORK_SERVER
+from splitbrain.harness.process.fork_server_client import FORK_SERVER
 from splitbrain.harness.process.rpc_server import (
     MAX_MESSAGE_BYTES,
     STATUS_REPLY_ID,

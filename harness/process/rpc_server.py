@@ -56,7 +56,7 @@ class RpcReply(msgspec.Struct):
     result_pid: int | None = None
 
 
-def encode_line(message: RpcCall | RpcReply) -> bytes:
+def encode_message_as_line(message: RpcCall | RpcReply) -> bytes:
     """Encodes a message as one line of base64, for a stream that does not preserve message boundaries."""
     return base64.b64encode(msgspec.msgpack.encode(message)) + b"\n"
 

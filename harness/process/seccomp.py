@@ -5,7 +5,7 @@ all libraries. Requests through io_uring would bypass the filter, so io_uring_se
 another architecture, such as a 32-bit one, is killed with SIGSYS rather than left unsupervised.
 
 `seccomp_launcher.py` starts a program under such a filter. `harness/net/proxy/connect_intercept.py` and
-`harness/disk/daemon.py` handle the intercepted calls.
+`harness/disk/syscall_interceptor_daemon.py` handle the intercepted calls.
 """
 
 from __future__ import annotations
@@ -131,7 +131,7 @@ def build_bpf_filter(architecture: Architecture, syscalls: InterceptedSyscalls) 
     return b"".join(program)
 
 
-def build_filter_message(syscalls: InterceptedSyscalls) -> bytes:
+def serialize_seccomp_filter(syscalls: InterceptedSyscalls) -> bytes:
     """Returns the message that makes `seccomp_launcher.py` intercept the given system calls."""
     architecture = ARCHITECTURES.get(platform.machine())
     if architecture is None:
@@ -145,7 +145,7 @@ def intercept_syscalls(syscalls: InterceptedSyscalls) -> int:
 
     The process must have a single thread. Raises `OSError` if the kernel rejects the filter.
     """
-    return install_filter(build_filter_message(syscalls))
+    return install_filter(serialize_seccomp_filter(syscalls))
 
 
 class SystemCall(NamedTuple):
@@ -157,7 +157,7 @@ class SystemCall(NamedTuple):
     arguments: tuple[int, ...]
 
 
-def stop_process_after_call(call: SystemCall) -> None:
+def sigstop_after_syscall(call: SystemCall) -> None:
     """Sends SIGSTOP to the thread that made an intercepted call, so that the process stops as the call returns.
 
     The signal must go to that exact thread, or the thread could run on for a moment. Before Linux 5.19, the signal

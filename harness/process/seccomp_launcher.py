@@ -33,7 +33,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def install_filter(message: bytes) -> int:
-    """Installs a seccomp filter, and returns its listener's file descriptor. `build_filter_message` makes `message`.
+    """Installs a seccomp filter from `serialize_seccomp_filter`, and returns the file descriptor of its listener.
 
     The process must have a single thread. Raises `OSError` if the kernel rejects the filter.
     """

@@ -1,7 +1,8 @@
 """Signals and inspects a process together with all of its descendants.
 
 A signal to the process group would miss many descendants. For example, each server process of PostgreSQL has its own
-session. Daemons also lose their parent, but they stay in the tree because the node's init (`init.py`) adopts them.
+session. Daemons also lose their parent, but they stay in the tree because the node's init (`node_init_process.py`)
+adopts them.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from splitbrain.harness.process.init import PROGRAM_ENDED_NAME, list_descendants
+from splitbrain.harness.process.node_init_process import PROGRAM_ENDED_NAME, list_descendants
 
 # SIGSTOP, SIGCONT and SIGKILL are sent to every descendant, because a stopped or killed parent cannot pass them on.
 # Other signals, such as SIGTERM, go only to the top process's group, which may forward them.
@@ -58,7 +59,7 @@ def descendant_pids(root_pid: int) -> set[int]:
     return set(map(int, list_descendants(str(root_pid))))
 
 
-def has_program_ended(init_pid: int) -> bool:
+def has_main_program_exited(init_pid: int) -> bool:
     """Returns whether a node's main program has exited while processes that it started are still running."""
     try:
         with open(f"/proc/{init_pid}/comm", "rb", buffering=0) as file:

@@ -15,12 +15,12 @@ import altair as alt
 import vl_convert
 from altair.utils.schemapi import debug_mode
 
-from splitbrain.harness.cache import cache_folder
+from splitbrain.harness.cache_directory import cache_folder
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.reports.counterexample import find_impossible_operation
+from splitbrain.harness.reports.counterexample import find_nonlinearizable_operation
 from splitbrain.harness.reports.format_faults import FAULT_COLOURS, fault_type_colour
+from splitbrain.harness.reports.history_and_fault_records import RecordedOperation
 from splitbrain.harness.reports.run_loader import RunFiles
-from splitbrain.harness.reports.run_records import RecordedOperation
 from splitbrain.harness.util.files import write_atomically
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
@@ -64,7 +64,7 @@ def build_charts(run: RunFiles) -> dict[str, Any]:
         return {}
     run_seconds = run.end_ns / SECOND
     background = [_build_fault_layer(run, run_seconds)]
-    if impossible := find_impossible_operation(run):
+    if impossible := find_nonlinearizable_operation(run):
         background.append(_build_violation_layer(impossible, run_seconds))
     return {
         "rate": _combine_layers(*background, _build_rate_layer(completed, run_seconds)),

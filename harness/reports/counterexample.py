@@ -18,9 +18,9 @@ from splitbrain.harness.reports.format_operations import (
     format_result,
     list_attempt_results,
 )
+from splitbrain.harness.reports.history_and_fault_records import NodeInterval, RecordedFault, RecordedOperation
 from splitbrain.harness.reports.leader_history import find_latest_election
 from splitbrain.harness.reports.run_loader import RunFiles
-from splitbrain.harness.reports.run_records import NodeInterval, RecordedFault, RecordedOperation
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
 MAX_STATE_LENGTH = 90
@@ -64,7 +64,7 @@ def find_first_nonlinearizable_index(run: RunFiles) -> int | None:
     return first_impossible.get("invoke_index")
 
 
-def find_impossible_operation(run: RunFiles) -> RecordedOperation | None:
+def find_nonlinearizable_operation(run: RunFiles) -> RecordedOperation | None:
     index = find_first_nonlinearizable_index(run)
     return next((operation for operation in run.operations if operation.invocation.i == index), None)
 
@@ -79,14 +79,14 @@ def _list_core_indices(verdict: dict[str, Any]) -> list[int]:
     return [op.get("invoke_index") for op in verdict.get("core") or []]
 
 
-def violating_operation(run: RunFiles) -> RecordedOperation | None:
+def find_violating_operation(run: RunFiles) -> RecordedOperation | None:
     """Returns the operation to blame for a violation.
 
     This is the first operation that the checker could not linearize. If the checker named no such operation, it is the
     counterexample's operation that ended last.
     """
     last_to_end = max(list_counterexample_operations(run), key=lambda operation: operation.last_event_ns, default=None)
-    return find_impossible_operation(run) or last_to_end
+    return find_nonlinearizable_operation(run) or last_to_end
 
 
 def find_dependency_cycle(run: RunFiles) -> list[tuple[RecordedOperation, str]]:
@@ -115,7 +115,7 @@ def list_linearized_prefix(verdict: dict[str, Any]) -> list[tuple[int | None, st
     return [((step.get("op") or {}).get("invoke_index"), str(step.get("state"))) for step in steps]
 
 
-def counterexample_rows(run: RunFiles) -> list[CounterexampleRow]:
+def build_counterexample_table_rows(run: RunFiles) -> list[CounterexampleRow]:
     """Returns one table row for each operation of the counterexample.
 
     The rows show the operations as the history recorded them, because the checker's copy may omit results that its
@@ -226,7 +226,7 @@ def _find_violation_interval_ns(run: RunFiles) -> tuple[int, int] | None:
 
     This is the time span of the violating operation. For a broken invariant, the start and the end are equal.
     """
-    if operation := violating_operation(run):
+    if operation := find_violating_operation(run):
         return operation.start_ns, operation.last_event_ns
     if broken := run.broken_invariant:
         return broken.at_ns, broken.at_ns

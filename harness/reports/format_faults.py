@@ -6,7 +6,7 @@ from collections.abc import Collection
 from typing import Any
 
 from splitbrain.harness.reports.format_operations import abbreviate_value
-from splitbrain.harness.reports.run_records import RecordedFault
+from splitbrain.harness.reports.history_and_fault_records import RecordedFault
 
 FAULT_COLOURS = {"partition": "#E9DCA0", "kill": "#E9A4A0", "pause": "#A0B1E9"}
 OTHER_FAULT_COLOUR = "#D1E8A0"

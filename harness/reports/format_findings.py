@@ -15,7 +15,11 @@ from splitbrain.harness.analysis.consistency import EVENTUAL, LINEARIZABLE
 from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE, MISSED_UPDATE, Finding
 from splitbrain.harness.faults.power_cut import UNSYNCED_NAMES
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.sentence_splitting import SENTENCE_GAP, capitalize_sentence, split_outside_delimiters
+from splitbrain.harness.reports.sentence_splitting import (
+    SENTENCE_GAP,
+    capitalize_sentence,
+    split_outside_quotes_and_brackets,
+)
 
 # A longer line of a verdict is split, so that it fits into 120 columns together with a label such as "violation".
 MAX_VERDICT_LINE_LENGTH = 108
@@ -73,7 +77,7 @@ UNORDERED_WORKLOADS = frozenset({"echo", "kafka", "set", "unique-ids", "unordere
 """These workloads are checked against their own rules and not for a linear order, so messages avoid "linearizable"."""
 
 
-def describe_signature(signature: str) -> str:
+def describe_failure_signature(signature: str) -> str:
     """Returns a failure signature such as `stale-read/follower` in plain words.
 
     The signature of a store other than the built-in one starts with `STORE: `, and that prefix is kept.
@@ -121,20 +125,20 @@ def format_finding_for_terminal(finding: Finding) -> list[str]:
     if details or len(first_line) <= MAX_VERDICT_LINE_LENGTH:
         return [first_line, *details]
     if finding.check == Check.INVARIANT:
-        first_clause, *other_clauses = split_outside_delimiters(summary, CLAUSE_GAP)
+        first_clause, *other_clauses = split_outside_quotes_and_brackets(summary, CLAUSE_GAP)
         return [_prefix_with_check(finding, first_clause), *other_clauses]
-    return split_outside_delimiters(first_line, SENTENCE_GAP)
+    return split_outside_quotes_and_brackets(first_line, SENTENCE_GAP)
 
 
 def split_explanation_into_short_lines(explanation: str) -> list[str]:
     """Splits the checker's explanation into sentences, and splits the long sentences further into clauses."""
     facts = []
     for line in explanation.splitlines():
-        for sentence in split_outside_delimiters(line, SENTENCE_GAP):
+        for sentence in split_outside_quotes_and_brackets(line, SENTENCE_GAP):
             if len(sentence) <= MAX_VERDICT_LINE_LENGTH:
                 facts.append(sentence)
                 continue
-            *leading_clauses, last_clause = split_outside_delimiters(sentence, CLAUSE_GAP)
+            *leading_clauses, last_clause = split_outside_quotes_and_brackets(sentence, CLAUSE_GAP)
             clauses = [*(f"{clause}." for clause in leading_clauses), last_clause]
             facts += [clauses[0], *map(capitalize_sentence, clauses[1:])]
     return facts

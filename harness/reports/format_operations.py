@@ -6,7 +6,7 @@ from typing import Any, Literal
 
 import msgspec
 
-from splitbrain.harness.reports.run_records import RecordedOperation
+from splitbrain.harness.reports.history_and_fault_records import RecordedOperation
 
 ARROW = "\N{RIGHTWARDS ARROW}"
 ELLIPSIS = "\N{HORIZONTAL ELLIPSIS}"
@@ -18,7 +18,7 @@ def format_json(value: Any) -> str:
     return msgspec.json.encode(value).decode()
 
 
-def format_unquoted(value: Any) -> str:
+def format_value_without_quotes(value: Any) -> str:
     """Returns a string unchanged, and any other value as JSON."""
     if isinstance(value, str):
         return value
@@ -98,7 +98,7 @@ def _parse_micro_operations(value: Any) -> list[tuple[str, str, Any]]:
         steps = msgspec.convert(value, list[tuple[Literal["r", "w", "append"], Any, Any]])
     except msgspec.ValidationError:
         return []
-    return [(kind, format_unquoted(key), argument) for kind, key, argument in steps]
+    return [(kind, format_value_without_quotes(key), argument) for kind, key, argument in steps]
 
 
 def _format_read_value(value: Any, max_length: int) -> str:

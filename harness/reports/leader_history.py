@@ -6,9 +6,9 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.harness.reports.history_and_fault_records import NodeInterval
 from splitbrain.harness.reports.node_outages import list_downtimes
 from splitbrain.harness.reports.run_loader import RunFiles, list_elections
-from splitbrain.harness.reports.run_records import NodeInterval
 
 EVENTS_THAT_END_LEADERSHIP = frozenset({"resigned", "process-exited", "started", "ready"})
 
@@ -39,7 +39,7 @@ def _ends_leadership(event: dict[str, Any], election: NodeInterval) -> bool:
     return event.get("kind") in EVENTS_THAT_END_LEADERSHIP and event["t"] > election.start_ns
 
 
-def list_current_leaders(run: RunFiles) -> list[NodeInterval]:
+def list_latest_term_leader_intervals(run: RunFiles) -> list[NodeInterval]:
     """Returns the intervals in which a node led the latest term. The cluster had no leader in the gaps between them.
 
     Each interval lasts from an election until the next election, or until the leader steps down or dies.

@@ -2,7 +2,7 @@
 
 Splitbrain does not know the log format of a store, so the selection is a heuristic. A line is more relevant if it is
 close in time to the violation, if it mentions a value from the counterexample, or if it has keywords about leadership
-or errors. nodes/log_timestamps.py records when each line was written.
+or errors. nodes/timestamp_log_lines.py records when each line was written.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from splitbrain.harness.nodes.log_timestamps import read_timestamped_lines
-from splitbrain.harness.reports.counterexample import list_counterexample_operations, violating_operation
-from splitbrain.harness.reports.format_operations import ELLIPSIS, format_unquoted
+from splitbrain.harness.nodes.timestamp_log_lines import read_timestamped_lines
+from splitbrain.harness.reports.counterexample import find_violating_operation, list_counterexample_operations
+from splitbrain.harness.reports.format_operations import ELLIPSIS, format_value_without_quotes
+from splitbrain.harness.reports.history_and_fault_records import RecordedOperation
 from splitbrain.harness.reports.run_loader import RunFiles, list_elections
-from splitbrain.harness.reports.run_records import RecordedOperation
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
@@ -84,7 +84,7 @@ class _WrittenValue(NamedTuple):
 
 def select_violation_log_lines(run: RunFiles) -> list[LogLine]:
     """Returns the log lines that are most relevant to a run's violation, in chronological order."""
-    if operation := violating_operation(run):
+    if operation := find_violating_operation(run):
         violation = PointOfInterest(operation.last_event_ns, operation.node)
     elif broken := run.broken_invariant:
         violation = PointOfInterest(broken.at_ns, broken.node)
@@ -109,7 +109,7 @@ def select_violation_log_lines(run: RunFiles) -> list[LogLine]:
     return sorted(excerpt, key=lambda line: line.at_ns)
 
 
-def score_log_line_distance_ns(line: LogLine, points: Collection[PointOfInterest]) -> float:
+def score_log_line_distance_from_violation(line: LogLine, points: Collection[PointOfInterest]) -> float:
     """Returns a score for how far a log line is from the violation. A lower score means a more relevant line.
 
     The score is the time to the nearest event in `points`, divided by the line's weight. The time counts double if the
@@ -138,7 +138,7 @@ def _iter_written_values(operation: RecordedOperation) -> Iterator[_WrittenValue
         micro_operations = [("w", invocation.key, invocation.value)]
     for kind, key, value in micro_operations:
         if kind != "r" and value is not None:
-            yield _WrittenValue(format_unquoted(key), format_unquoted(value))
+            yield _WrittenValue(format_value_without_quotes(key), format_value_without_quotes(value))
 
 
 def _group_similar_lines(
@@ -180,16 +180,17 @@ def _rank_line_groups(groups: list[list[LogLine]], points: Collection[PointOfInt
     relevant_lines = [
         line
         for line in lines
-        if line.weight > ORDINARY_WEIGHT or score_log_line_distance_ns(line, points) < MAX_ORDINARY_LINE_DISTANCE_NS
+        if line.weight > ORDINARY_WEIGHT
+        or score_log_line_distance_from_violation(line, points) < MAX_ORDINARY_LINE_DISTANCE_NS
     ]
-    return sorted(relevant_lines, key=lambda line: score_log_line_distance_ns(line, points))
+    return sorted(relevant_lines, key=lambda line: score_log_line_distance_from_violation(line, points))
 
 
 def _pick_representative_line(similar_lines: list[LogLine], points: Collection[PointOfInterest]) -> LogLine:
     if similar_lines[0].weight == WRITTEN_VALUE_WEIGHT:
         # Of the lines that mention a client's value, the earliest shows when the node received that value.
         return min(similar_lines, key=lambda line: line.at_ns)
-    nearest = min(similar_lines, key=lambda line: score_log_line_distance_ns(line, points))
+    nearest = min(similar_lines, key=lambda line: score_log_line_distance_from_violation(line, points))
     # A message that a node logs all the time is less informative, so repetitions reduce its weight.
     return msgspec.structs.replace(nearest, weight=nearest.weight / len(similar_lines))
 

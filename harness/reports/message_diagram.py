@@ -1,8 +1,8 @@
 """Collects the network messages of a Maelstrom-style run, and selects a few of them for a sequence diagram.
 
 Such nodes and their clients (adapters/maelstrom/node.py) write one JSON line when they send a message, and another one
-when a message arrives. `collect_messages` joins both lines into one line of messages.jsonl. That file is sorted by
-arrival, and the lost messages come last.
+when a message arrives. `merge_network_message_logs` joins both lines into one line of messages.jsonl. That file is
+sorted by arrival, and the lost messages come last.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.reports.format_operations import abbreviate_value
+from splitbrain.harness.reports.history_and_fault_records import RecordedOperation
 from splitbrain.harness.reports.jsonl_files import iter_jsonl_records
 from splitbrain.harness.reports.run_loader import RunFiles, read_run
-from splitbrain.harness.reports.run_records import RecordedOperation
 from splitbrain.harness.reports.visualiser_steps import ClusterStateTracker, VisualiserEvent, VisualiserStep
 from splitbrain.harness.util.units import MILLISECOND
 from splitbrain.workloads.generator import is_read
@@ -77,7 +77,7 @@ class MessageExtract(msgspec.Struct, frozen=True):
     statistics: str
 
 
-def collect_messages(folder: Path) -> str:
+def merge_network_message_logs(folder: Path) -> str:
     """Merges the message logs of all nodes and clients into messages.jsonl, and deletes these logs.
 
     Returns a sentence with message statistics, or "" if the store does not log its messages.

@@ -24,7 +24,7 @@ MIN_SPLIT_HEADLINE_LENGTH = MAX_HEADLINE_LENGTH // 3
 TRANSACTION_EXPLANATION = re.compile(r"(?P<level>Not [^\n]+)\n[\w-]+: (?P<example>[^\n]+)(?P<rest>.*)", re.DOTALL)
 
 
-def recorded_outcome(run: RunFiles) -> Outcome:
+def get_recorded_run_outcome(run: RunFiles) -> Outcome:
     """Returns the outcome in run.json. A run that was never analyzed has proved nothing, so it is inconclusive."""
     outcome = str(run.metadata.get("outcome"))
     if outcome in OUTCOME_LABELS:
@@ -58,7 +58,7 @@ def format_root_cause(findings: Sequence[Finding]) -> str:
     return format_headline(sort_root_causes_first(findings)[0])
 
 
-def list_secondary_reasons(run: RunFiles) -> list[str]:
+def format_secondary_findings(run: RunFiles) -> list[str]:
     """Returns the messages of a run's less important findings, which `explain_outcome` leaves out."""
     already_explained = _list_history_findings(run)[:1] if run.invalid_verdict else []
     secondary_findings = sort_root_causes_first(run.findings)[1:]

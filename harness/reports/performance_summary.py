@@ -10,7 +10,7 @@ import pandas as pd
 from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.analysis.raft.consensus_properties import ELECTION_TIMEOUT_SECONDS
 from splitbrain.harness.reports.run_loader import RunFiles
-from splitbrain.harness.reports.tables import (
+from splitbrain.harness.reports.write_run_tables import (
     LATENCY_QUANTILES,
     build_latency_table,
     build_operations_table,

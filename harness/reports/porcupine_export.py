@@ -14,8 +14,8 @@ from splitbrain.checker.formats.porcupine import PageAnnotation, PageOperation, 
 from splitbrain.harness.reports.counterexample import list_counterexample_operations, list_linearized_prefix
 from splitbrain.harness.reports.format_faults import fault_type_colour, format_fault_targets
 from splitbrain.harness.reports.format_operations import format_operation
+from splitbrain.harness.reports.history_and_fault_records import RecordedOperation
 from splitbrain.harness.reports.run_loader import RunFiles, list_elections
-from splitbrain.harness.reports.run_records import RecordedOperation
 from splitbrain.harness.util.units import NEVER_NS
 
 

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 import msgspec
 
 from splitbrain.checker import rules as history_rules
-from splitbrain.harness.analysis.failure_signature import canonical_rule
+from splitbrain.harness.analysis.failure_signature import normalize_rule_name
 from splitbrain.harness.analysis.findings import MISSED_UPDATE, Finding, sort_root_causes_first
 from splitbrain.harness.outcome import Check, Outcome
 
@@ -215,6 +215,6 @@ def _find_specific_rule_name(finding: Finding) -> str | None:
         return finding.part or "asserted"
     if finding.check != Check.HISTORY:
         return RULE_BY_CHECK.get(finding.check, finding.rule)
-    if canonical_rule(finding.rule) == MISSED_UPDATE:
+    if normalize_rule_name(finding.rule) == MISSED_UPDATE:
         return "isolated"
     return RULE_BY_ANOMALY.get(finding.rule)

@@ -131,7 +131,7 @@ class RunIndex:
         return _CachedRow(*mtimes_ns, _read_index_row(Path(metadata_path), self.results))
 
 
-def write_index(results: Path) -> Path:
+def write_run_index_page(results: Path) -> Path:
     """Writes index.html and runs.parquet for all runs at <results>/<group>/<run>/, and returns the page's path.
 
     Raises:

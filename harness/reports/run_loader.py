@@ -14,13 +14,13 @@ import msgspec
 
 from splitbrain.harness.analysis.client_errors import ClientError
 from splitbrain.harness.analysis.findings import Finding, sort_root_causes_first
-from splitbrain.harness.analysis.legacy_results import load_stored_findings, parse_legacy_reasons
+from splitbrain.harness.analysis.legacy_results import load_stored_findings, parse_legacy_failure_messages
 from splitbrain.harness.disk.crash_coverage import PointSummary
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.nodes.log_timestamps import LOG_TIMES_START_EVENT
+from splitbrain.harness.nodes.timestamp_log_lines import LOG_TIMES_START_EVENT
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.fault_coverage_grid import CoverageMap, build_fault_coverage_grid
-from splitbrain.harness.reports.run_records import (
+from splitbrain.harness.reports.history_and_fault_records import (
     BrokenInvariantAt,
     FaultPhaseRecord,
     NodeInterval,
@@ -231,7 +231,7 @@ def _parse_violation_event(event: dict[str, Any], crashed_nodes: Collection[str]
             return BrokenInvariantAt(event["t"], node, str(event["evidence"]), str(event.get("rule") or ""))
         if event.get("sentence"):
             # Earlier releases stored the rule and the evidence as one message.
-            (finding,) = parse_legacy_reasons([f"safety: {event['sentence']}"])
+            (finding,) = parse_legacy_failure_messages([f"safety: {event['sentence']}"])
             return BrokenInvariantAt(event["t"], node, finding.evidence, finding.rule)
     elif event.get("kind") == "process-exited":
         for line in map(str, event.get("last_lines") or []):

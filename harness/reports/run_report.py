@@ -17,23 +17,23 @@ from urllib.parse import quote
 import msgspec
 from markupsafe import Markup
 
-from splitbrain.harness.analysis.client_errors import errors_to_show
+from splitbrain.harness.analysis.client_errors import select_client_errors_to_show
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.charts import build_charts, load_vega_bundle
-from splitbrain.harness.reports.counterexample import counterexample_rows, describe_violation_context
+from splitbrain.harness.reports.counterexample import build_counterexample_table_rows, describe_violation_context
 from splitbrain.harness.reports.log_excerpts import read_log_tail, select_violation_log_lines
 from splitbrain.harness.reports.message_diagram import build_sequence_diagram_steps, select_diagram_messages
 from splitbrain.harness.reports.outcome_explanation import (
     OUTCOME_LABELS,
     explain_outcome,
-    list_secondary_reasons,
-    recorded_outcome,
+    format_secondary_findings,
+    get_recorded_run_outcome,
 )
 from splitbrain.harness.reports.performance_summary import summarize_performance
 from splitbrain.harness.reports.porcupine_export import build_porcupine_visualization
 from splitbrain.harness.reports.run_loader import RunFiles, read_run
 from splitbrain.harness.reports.templates import (
-    compress_for_page,
+    compress_for_embedding_in_html,
     compress_json_for_page,
     render_html_page,
     render_markdown_document,
@@ -88,7 +88,7 @@ def render_report(folder: Path) -> str:
         FileNotFoundError: The folder has no run.json.
     """
     run = read_run(folder)
-    outcome = recorded_outcome(run)
+    outcome = get_recorded_run_outcome(run)
     walkthrough = build_run_animation_chapters(run) if outcome == Outcome.VIOLATION else Walkthrough([])
     coverage = run.coverage
     subject = Path(run.imported_from).name or f"{_read_build_name(run)}, seed {run.metadata.get('seed')}"
@@ -124,7 +124,7 @@ def write_counterexample(folder: Path) -> Path | None:
     (target / "porcupine.json").write_bytes(msgspec.json.encode(build_porcupine_visualization(run)))
     shared_variables: TemplateVariables = {
         "command": _format_rerun_command(run),
-        "counterexample": counterexample_rows(run),
+        "counterexample": build_counterexample_table_rows(run),
         "context_facts": describe_violation_context(run),
     }
     causes = filter(None, [describe_responding_node(run), *explain_violation_causes(run)])
@@ -163,17 +163,17 @@ def _build_banner_variables(run: RunFiles, outcome: Outcome, walkthrough: Walkth
 def _build_explanation_variables(run: RunFiles, outcome: Outcome) -> TemplateVariables:
     variables: TemplateVariables = {
         "adapter_warnings": (run.metadata.get("trial") or {}).get("warnings", []),
-        "client_errors": errors_to_show(run.client_errors, outcome),
+        "client_errors": select_client_errors_to_show(run.client_errors, outcome),
         "explanation": [],
         "reasons": [],
         "context_facts": [],
         "counterexample": [],
     }
     if outcome == Outcome.VIOLATION:
-        counterexample = counterexample_rows(run)
+        counterexample = build_counterexample_table_rows(run)
         variables["counterexample"] = counterexample
         variables["explanation"] = _explain_violation_below_headline(run, has_table=bool(counterexample))
-        variables["reasons"] = list_secondary_reasons(run)
+        variables["reasons"] = format_secondary_findings(run)
         variables["context_facts"] = describe_violation_context(run)
     elif outcome == Outcome.PASS:
         variables["explanation"] = [_explain_pass(run)]
@@ -232,7 +232,7 @@ def _build_check_variables(run: RunFiles) -> TemplateVariables:
 
 @functools.cache
 def _compress_vega_bundle() -> Markup:
-    return compress_for_page(load_vega_bundle().encode())
+    return compress_for_embedding_in_html(load_vega_bundle().encode())
 
 
 def _format_rerun_command(run: RunFiles) -> str:
@@ -241,7 +241,7 @@ def _format_rerun_command(run: RunFiles) -> str:
     This is `replay` for a failing run whose faults depended on earlier runs. Its original command would now choose
     different faults.
     """
-    if run.coverage is not None and recorded_outcome(run) == Outcome.VIOLATION:
+    if run.coverage is not None and get_recorded_run_outcome(run) == Outcome.VIOLATION:
         return shlex.join([PROGRAM, "replay", path_to_text(os.path.relpath(run.folder))])
     return str(run.metadata.get("command") or "")
 

@@ -24,7 +24,7 @@ def iter_split_points(text: str, separator: str | re.Pattern[str]) -> Iterator[t
             yield before, text[match.end() :]
 
 
-def split_outside_delimiters(text: str, separator: str | re.Pattern[str]) -> list[str]:
+def split_outside_quotes_and_brackets(text: str, separator: str | re.Pattern[str]) -> list[str]:
     """Works like `re.split`, but ignores separators inside quotes and brackets."""
     parts = []
     while split := next(iter_split_points(text, separator), None):

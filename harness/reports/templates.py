@@ -64,7 +64,7 @@ def render_markdown_document(template: str, **variables: Any) -> str:
     return _markdown_environment().get_template(template).render(variables)
 
 
-def compress_for_page(content: bytes) -> Markup:
+def compress_for_embedding_in_html(content: bytes) -> Markup:
     """Returns `content` as base64-encoded gzip, which page/unpack.js decodes. This saves about four fifths of the size.
 
     The gzip header has no timestamp, so the same content always gives the same page.
@@ -74,7 +74,7 @@ def compress_for_page(content: bytes) -> Markup:
 
 
 def compress_json_for_page(value: Any) -> Markup:
-    return compress_for_page(msgspec.json.encode(value))
+    return compress_for_embedding_in_html(msgspec.json.encode(value))
 
 
 def _concatenate_assets(file_names: Sequence[str]) -> Markup:

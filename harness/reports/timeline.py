@@ -16,15 +16,24 @@ import msgspec
 
 from splitbrain.harness.reports.counterexample import (
     find_first_nonlinearizable_index,
-    find_impossible_operation,
+    find_nonlinearizable_operation,
     list_counterexample_operations,
 )
 from splitbrain.harness.reports.format_faults import format_fault_targets
-from splitbrain.harness.reports.format_operations import format_operation, format_unquoted, list_attempt_results
-from splitbrain.harness.reports.leader_history import list_claimed_leaderships, list_current_leaders
+from splitbrain.harness.reports.format_operations import (
+    format_operation,
+    format_value_without_quotes,
+    list_attempt_results,
+)
+from splitbrain.harness.reports.history_and_fault_records import (
+    COMPLETION_TYPES,
+    NodeInterval,
+    RecordedFault,
+    RecordedOperation,
+)
+from splitbrain.harness.reports.leader_history import list_claimed_leaderships, list_latest_term_leader_intervals
 from splitbrain.harness.reports.node_outages import list_downtimes, list_pauses
 from splitbrain.harness.reports.run_loader import RunFiles
-from splitbrain.harness.reports.run_records import COMPLETION_TYPES, NodeInterval, RecordedFault, RecordedOperation
 from splitbrain.harness.util.units import MICROSECOND
 
 MAX_EMBEDDED_OPERATIONS = 20_000
@@ -133,7 +142,7 @@ def build_timeline_data(
     violated_key = (verdict or {}).get("key")
     core = list_counterexample_operations(run)
     core_indices = {operation.invocation.i for operation in core}
-    focus = find_impossible_operation(run) or next(reversed(core), None)
+    focus = find_nonlinearizable_operation(run) or next(reversed(core), None)
     broken = run.broken_invariant
     marker = None
     if broken:
@@ -154,7 +163,7 @@ def build_timeline_data(
         broken_invariant=marker,
         impossible_op=_index_or_minus_one(columns.index, find_first_nonlinearizable_index(run)),
         core_ops=[position for position, index in enumerate(columns.index) if index in core_indices],
-        violation_key=_index_or_minus_one(keys, format_unquoted(violated_key)) if verdict else -1,
+        violation_key=_index_or_minus_one(keys, format_value_without_quotes(violated_key)) if verdict else -1,
         has_all_ops_of_key=bool(verdict) and omitted_of_key == 0,
         keys=keys,
         tooltips=tooltips,
@@ -168,7 +177,7 @@ def build_timeline_data(
             *(_to_timeline_outage(pause, "pause") for pause in list_pauses(run)),
         ],
         leaderships=[_to_timeline_leadership(interval) for interval in list_claimed_leaderships(run)],
-        current_leaders=[_to_timeline_leadership(interval) for interval in list_current_leaders(run)],
+        current_leaders=[_to_timeline_leadership(interval) for interval in list_latest_term_leader_intervals(run)],
     )
 
 
@@ -252,7 +261,7 @@ def _build_operation_columns(
         columns.process.append(invocation.process)
         columns.worker.append(invocation.worker)
         columns.type.append(COMPLETION_TYPES.index(_known_completion_type(operation)))
-        columns.key.append(key_indexes.setdefault(format_unquoted(invocation.key), len(key_indexes)))
+        columns.key.append(key_indexes.setdefault(format_value_without_quotes(invocation.key), len(key_indexes)))
         columns.label.append(label)
         columns.tooltip.append(tooltip_indexes.setdefault("\n".join(tooltip_lines), len(tooltip_indexes)))
     return columns, list(key_indexes), list(tooltip_indexes)

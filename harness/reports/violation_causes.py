@@ -10,34 +10,34 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from splitbrain.checker import rules
-from splitbrain.harness.analysis.node_role import CATCH_UP_AFTER_RESTART_NS, is_newly_elected
+from splitbrain.harness.analysis.stale_read_roles import CATCH_UP_AFTER_RESTART_NS, was_elected_during_operation
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.describe_crash import describe_crashes
 from splitbrain.harness.outcome import Check
-from splitbrain.harness.reports.compound_faults import explain_compound_fault
 from splitbrain.harness.reports.counterexample import (
     find_dependency_cycle,
-    find_impossible_operation,
+    find_nonlinearizable_operation,
+    find_violating_operation,
     list_counterexample_operations,
-    violating_operation,
 )
+from splitbrain.harness.reports.explain_compound_faults import explain_compound_fault
 from splitbrain.harness.reports.format_operations import format_request, format_result
+from splitbrain.harness.reports.history_and_fault_records import RecordedOperation
 from splitbrain.harness.reports.leader_history import (
     find_latest_election,
     list_claimed_leaderships,
-    list_current_leaders,
+    list_latest_term_leader_intervals,
 )
 from splitbrain.harness.reports.log_excerpts import (
     ORDINARY_WEIGHT,
     WRITTEN_VALUE_WEIGHT,
     LogLine,
     PointOfInterest,
-    score_log_line_distance_ns,
+    score_log_line_distance_from_violation,
     select_violation_log_lines,
 )
 from splitbrain.harness.reports.node_outages import NODE_DOWN_FAMILIES, list_downtimes, list_pauses
 from splitbrain.harness.reports.run_loader import RunFiles, list_elections
-from splitbrain.harness.reports.run_records import RecordedOperation
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
@@ -67,10 +67,10 @@ class _CrashAtPoint(NamedTuple):
 
 def explain_violation_causes(run: RunFiles) -> list[str]:
     """Returns sentences about the causes of a violation, the most direct cause first, or [] if none is known."""
-    violating = violating_operation(run)
+    violating = find_violating_operation(run)
     if violating is None:
         return _explain_crash_before_liveness_failure(run)
-    impossible = find_impossible_operation(run)
+    impossible = find_nonlinearizable_operation(run)
     missing_updates = _find_missing_updates(run, impossible)
     causes = _collect_node_causes(run, impossible, missing_updates)
     sentences = [*_explain_relevant_crash(run, missing_updates, violating), *(cause.sentence for cause in causes)]
@@ -88,13 +88,13 @@ def describe_responding_node(run: RunFiles) -> str | None:
 
     Returns None if the node is unknown.
     """
-    operation = violating_operation(run)
+    operation = find_violating_operation(run)
     if operation is None or not operation.node:
         return None
     node, at_ns = operation.node, operation.last_event_ns
-    if find_impossible_operation(run) is None:
+    if find_nonlinearizable_operation(run) is None:
         return f"The last of these responses came from {node} at {at_ns / SECOND:.3f} s."
-    leaders = [leader.node for leader in list_current_leaders(run) if leader.contains_time(at_ns)]
+    leaders = [leader.node for leader in list_latest_term_leader_intervals(run) if leader.contains_time(at_ns)]
     if not leaders:
         return f"The impossible response came from {node}."
     if _may_be_newly_elected(run, operation):
@@ -312,7 +312,9 @@ def _may_be_newly_elected(run: RunFiles, operation: RecordedOperation) -> bool:
     if run.has_raft_events:
         return False
     return any(
-        is_newly_elected(election.start_ns, operation.start_ns, operation.last_event_ns, _read_time_scale(run))
+        was_elected_during_operation(
+            election.start_ns, operation.start_ns, operation.last_event_ns, _read_time_scale(run)
+        )
         for election in list_elections(run)
         if election.node == operation.node
     )
@@ -395,7 +397,9 @@ def _quote_most_relevant_log_line(run: RunFiles, operation: RecordedOperation) -
     lines = [line for line in select_violation_log_lines(run) if _may_explain_operation(line, operation)]
     if not lines:
         return []
-    line = min(lines, key=lambda line: score_log_line_distance_ns(line, [PointOfInterest(response_ns, node)]))
+    line = min(
+        lines, key=lambda line: score_log_line_distance_from_violation(line, [PointOfInterest(response_ns, node)])
+    )
     if operation.start_ns <= line.at_ns <= response_ns:
         timing = f"while it handled {_name_operation(operation)}"
     else:

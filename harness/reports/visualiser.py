@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.outcome_explanation import explain_outcome, recorded_outcome
+from splitbrain.harness.reports.outcome_explanation import explain_outcome, get_recorded_run_outcome
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.run_report import VISUALISER_FILE
 from splitbrain.harness.reports.templates import compress_json_for_page, render_html_page
@@ -16,7 +16,7 @@ from splitbrain.harness.util.files import write_atomically
 def write_visualiser(folder: Path) -> Path:
     """Writes the page into a run's folder, and returns its path. Raises OSError and the errors of `read_run`."""
     run = read_run(folder)
-    outcome = recorded_outcome(run)
+    outcome = get_recorded_run_outcome(run)
     headline = explain_outcome(run)[0] if outcome == Outcome.VIOLATION else ""
     page = render_visualiser(build_run_animation_chapters(run), "Step by step", folder.name, outcome, headline)
     return write_atomically(folder / VISUALISER_FILE, page)

@@ -10,9 +10,9 @@ from collections.abc import Iterable, Sequence
 import msgspec
 
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.reports.find_causal_messages import find_causal_messages
 from splitbrain.harness.reports.rule_descriptions import RuleDescription, find_violated_rule
 from splitbrain.harness.reports.run_loader import RunFiles
-from splitbrain.harness.reports.trace_messages import find_causal_messages
 from splitbrain.harness.reports.violation_causes import explain_violation_causes
 from splitbrain.harness.reports.visualiser_event_filters import ChapterQuery, build_chapter_event_filters
 from splitbrain.harness.reports.visualiser_events import (

@@ -15,19 +15,19 @@ import msgspec
 
 from splitbrain.harness.reports.counterexample import (
     find_dependency_cycle,
+    find_violating_operation,
     list_counterexample_operations,
-    violating_operation,
 )
 from splitbrain.harness.reports.format_operations import format_json, format_request, format_result
+from splitbrain.harness.reports.history_and_fault_records import UPDATES, RecordedOperation
 from splitbrain.harness.reports.log_excerpts import CONTEXT_BEFORE_VIOLATION_NS, select_violation_log_lines
 from splitbrain.harness.reports.run_loader import RunFiles
-from splitbrain.harness.reports.run_records import UPDATES, RecordedOperation
 from splitbrain.harness.reports.visualiser_steps import (
     ClusterStateTracker,
     DisplayedRole,
     EntryLabels,
     VisualiserEvent,
-    make_text_event,
+    make_animation_event_from_text,
 )
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.harness.util.units import MILLISECOND, SECOND
@@ -118,7 +118,7 @@ def _query_violation(run: RunFiles, startup_end_ns: int) -> ChapterQuery | None:
     The cluster's startup, which lasts until `startup_end_ns`, is left out unless the violation happened that early.
     """
     focus_index = 0
-    if violating := violating_operation(run):
+    if violating := find_violating_operation(run):
         description = "The steps that led to the impossible response."
         first_invocation_ns = min(operation.start_ns for operation in list_counterexample_operations(run))
         start_ns = max(first_invocation_ns - CONTEXT_BEFORE_VIOLATION_NS, min(startup_end_ns, first_invocation_ns))
@@ -129,7 +129,7 @@ def _query_violation(run: RunFiles, startup_end_ns: int) -> ChapterQuery | None:
         if startup_end_ns + ELECTION_SETTLE_NS < broken.at_ns:
             start_ns = max(start_ns, startup_end_ns)
         text = f"Here a rule is broken: {broken.evidence}"
-        violation_events = [make_text_event(broken.at_ns + 1, broken.node, "broken", text)]
+        violation_events = [make_animation_event_from_text(broken.at_ns + 1, broken.node, "broken", text)]
         if index_match := re.search(r"index (\d+)", broken.message):
             focus_index = int(index_match[1])
     else:
@@ -160,7 +160,7 @@ def _query_violation(run: RunFiles, startup_end_ns: int) -> ChapterQuery | None:
 def _iter_log_line_events(run: RunFiles) -> Iterator[VisualiserEvent]:
     for line in select_violation_log_lines(run):
         text, file = f"{line.node} logs: {line.text}", f"nodes/{line.node}/{line.file}"
-        yield make_text_event(line.at_ns, line.node, "log", text, log_line=line.text, file=file)
+        yield make_animation_event_from_text(line.at_ns, line.node, "log", text, log_line=line.text, file=file)
 
 
 def _iter_core_response_events(run: RunFiles) -> Iterator[VisualiserEvent]:
@@ -170,7 +170,7 @@ def _iter_core_response_events(run: RunFiles) -> Iterator[VisualiserEvent]:
     for operation in list_counterexample_operations(run):
         if operation.end_ns is not None:
             text = transaction_labels.get(operation.invocation.i, "") + _describe_request_and_response(operation)
-            yield make_text_event(operation.last_event_ns, operation.node, "client", text)
+            yield make_animation_event_from_text(operation.last_event_ns, operation.node, "client", text)
 
 
 def _describe_request_and_response(operation: RecordedOperation) -> str:
@@ -199,7 +199,7 @@ def _iter_impossibility_proof_events(run: RunFiles, violating: RecordedOperation
     sentences.append("This response is impossible: no order of the operations explains it.")
     # Each sentence gets a timestamp one nanosecond after the previous one, so that sorting keeps their order.
     for offset_ns, sentence in enumerate(sentences, start=1):
-        yield make_text_event(violating.last_event_ns + offset_ns, violating.node, "broken", sentence)
+        yield make_animation_event_from_text(violating.last_event_ns + offset_ns, violating.node, "broken", sentence)
 
 
 def _query_election(win: VisualiserEvent, previous_term: int, events: Iterable[VisualiserEvent]) -> ChapterQuery:
@@ -298,8 +298,8 @@ def _build_request_and_response_events(operation: RecordedOperation, client: str
     else:
         response = f"{client.capitalize()} gets no response: the outcome is unknown."
     return [
-        make_text_event(operation.start_ns, node, "request", request),
-        make_text_event(operation.last_event_ns, node, "request", response),
+        make_animation_event_from_text(operation.start_ns, node, "request", request),
+        make_animation_event_from_text(operation.last_event_ns, node, "request", response),
     ]
 
 

@@ -14,11 +14,11 @@ from typing import Any
 from splitbrain.harness.cluster import SERVES_AGAIN
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.reports.format_faults import format_fault_targets
+from splitbrain.harness.reports.history_and_fault_records import RecordedFault
 from splitbrain.harness.reports.jsonl_files import iter_jsonl_records, read_gzipped_jsonl
 from splitbrain.harness.reports.node_outages import NODE_DOWN_FAMILIES
 from splitbrain.harness.reports.run_loader import RunFiles, list_elections
-from splitbrain.harness.reports.run_records import RecordedFault
-from splitbrain.harness.reports.visualiser_steps import EntryLabels, VisualiserEvent, make_text_event
+from splitbrain.harness.reports.visualiser_steps import EntryLabels, VisualiserEvent, make_animation_event_from_text
 
 ENTRY_LABELS_FILE = "log.jsonl.gz"
 REPLICATION_EVENT_PATTERN = re.compile(rb'"kind":"(appended|committed|durable)"')
@@ -132,11 +132,13 @@ def _to_visualiser_event(event: RawEvent, node: str, clock_offset_ns: int = 0) -
 def _iter_black_box_events(run: RunFiles) -> Iterator[VisualiserEvent]:
     """Yields the leader changes and restarts that the harness observed in a store whose nodes write no events."""
     for election in list_elections(run):
-        yield make_text_event(election.start_ns, election.node, "leads", f"{election.node} is the leader now.")
+        yield make_animation_event_from_text(
+            election.start_ns, election.node, "leads", f"{election.node} is the leader now."
+        )
     for event in run.cluster_events:
         if (kind := event.get("kind")) in OBSERVED_EVENT_PHRASES:
             text = f"{event['node']} {OBSERVED_EVENT_PHRASES[kind]}."
-            yield make_text_event(event["t"], event["node"], f"seen-{kind}", text)
+            yield make_animation_event_from_text(event["t"], event["node"], f"seen-{kind}", text)
 
 
 def _iter_fault_start_and_end(fault: RecordedFault) -> Iterator[VisualiserEvent]:
@@ -148,6 +150,10 @@ def _iter_fault_start_and_end(fault: RecordedFault) -> Iterator[VisualiserEvent]
     }
     if (start_ns := fault.phase_time_ns(FaultPhase.INSTALLED)) is not None:
         text = f"A fault begins: {description}."
-        yield make_text_event(start_ns, "", "fault", text, begins=True, cut=fault.blocked_links, **fields)
+        yield make_animation_event_from_text(
+            start_ns, "", "fault", text, begins=True, cut=fault.blocked_links, **fields
+        )
     if (end_ns := fault.phase_time_ns(FaultPhase.HEALED)) is not None:
-        yield make_text_event(end_ns, "", "fault", f"The fault ends: {description}.", begins=False, cut=[], **fields)
+        yield make_animation_event_from_text(
+            end_ns, "", "fault", f"The fault ends: {description}.", begins=False, cut=[], **fields
+        )

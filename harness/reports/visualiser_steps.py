@@ -311,7 +311,7 @@ class ClusterStateTracker:
         return fields["says"], []
 
 
-def make_text_event(at_ns: int, node: str, kind: str, text: str, **other_fields: Any) -> VisualiserEvent:
+def make_animation_event_from_text(at_ns: int, node: str, kind: str, text: str, **other_fields: Any) -> VisualiserEvent:
     """Returns an event that the visualiser describes with the given text, instead of generating a sentence for it."""
     return VisualiserEvent(at_ns, node, kind, {"says": text, **other_fields})
 

@@ -13,19 +13,19 @@ from functools import partial
 from typing import Any
 
 from splitbrain.harness.adapter_check.result_cache import check_adapter_unless_cached
-from splitbrain.harness.adapter_check.run_checks import ClusterOpener
+from splitbrain.harness.adapter_check.run_conformance_checks import ClusterOpener
 from splitbrain.harness.adapters.builtin.log_dump import write_log_dump
 from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.analysis.consistency import LINEARIZABLE, promised_consistency
-from splitbrain.harness.analysis.node_logs import capture_node_logs
 from splitbrain.harness.analysis.run_log import RunLog
+from splitbrain.harness.analysis.scan_node_logs import record_node_log_positions
 from splitbrain.harness.cluster import Cluster, ClusterError, UnsupportedFault
+from splitbrain.harness.clusters.crash_during_first_boot import FirstStart, plan_crash_during_first_boot
 from splitbrain.harness.clusters.docker_cluster import open_docker_cluster
 from splitbrain.harness.clusters.external_cluster import open_external_cluster
-from splitbrain.harness.clusters.first_start_crash import FirstStart, plan_crash_during_first_start
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
 from splitbrain.harness.clusters.real_cluster import RealCluster
-from splitbrain.harness.config.fd_budget import require_file_descriptors
+from splitbrain.harness.config.check_open_file_limit import require_file_descriptors
 from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING, CHAOS, COMPARISON_SIDES, Plan
 from splitbrain.harness.config.user_workloads import locate_error_in_files
 from splitbrain.harness.disk.crash_coverage import CoverageRecord
@@ -39,8 +39,8 @@ from splitbrain.harness.search.allowed_faults import allowed_fault_kinds
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
 from splitbrain.harness.search.search_history import SearchHistory
 from splitbrain.harness.sim.cluster import SimulatedCluster
+from splitbrain.harness.sim.cluster_factory import collect_raft_logs, open_simulated_cluster
 from splitbrain.harness.sim.run import drive_simulated_run
-from splitbrain.harness.sim.setup import collect_raft_logs, open_simulated_cluster
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.threads import wait_at_file_barrier
@@ -151,9 +151,9 @@ def _plan_first_start_crash(adapter: PreparedAdapter, log: RunLog, search_histor
         return FirstStart()
     # No crash is generated if the adapter has a special first-start command: which command to restart with is unknown.
     if search_history is None or adapter.capabilities.uses_first_start:
-        return plan_crash_during_first_start(log, None)
+        return plan_crash_during_first_boot(log, None)
     may_crash_nodes = "crash:kill" in allowed_fault_kinds(log.plan).get("crash", ())
-    return plan_crash_during_first_start(log, search_history.crash_points if may_crash_nodes else None)
+    return plan_crash_during_first_boot(log, search_history.crash_points if may_crash_nodes else None)
 
 
 def _open_cluster(
@@ -254,7 +254,7 @@ def _close_cluster(cluster: Cluster, log: RunLog) -> None:
         with defer_interrupts():
             if isinstance(cluster, RealCluster):
                 outputs = {name: node.output for name, node in cluster.nodes.items()}
-                capture_node_logs(log, outputs, cluster.adapter.capabilities, cluster.now())
+                record_node_log_positions(log, outputs, cluster.adapter.capabilities, cluster.now())
             cluster.close()
     except ClusterError as error:
         log.add_infrastructure_error(str(error))

@@ -23,23 +23,23 @@ from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.rerun_command import format_run_command
 from splitbrain.harness.disk.crash_coverage import CoverageRecord, summarize_crash_points
 from splitbrain.harness.driver.recorder import load_history_into_run_log
-from splitbrain.harness.driver.scenario import Scenario, default_environment_parameters, generate_scenario
+from splitbrain.harness.driver.scenario import Scenario, default_simulator_parameters, generate_scenario
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.run_dir import RunFolder
 from splitbrain.harness.runner.cluster_lifecycle import check_adapter, run_scenario_on_cluster
-from splitbrain.harness.runner.git_revision_subprocess import (
+from splitbrain.harness.runner.run_metadata import RunMetadata, collect_run_metadata, store_fingerprint
+from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.runner.simulate_git_revision import (
     needs_subprocess_for_git_revision,
     run_plan_with_git_revision,
 )
-from splitbrain.harness.runner.run_metadata import RunMetadata, collect_run_metadata, store_fingerprint
-from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.runner.write_results import write_results
 from splitbrain.harness.search import search_history_file
 from splitbrain.harness.search.allowed_faults import uses_search_history
 from splitbrain.harness.search.extract_tried_faults import build_search_run_record
 from splitbrain.harness.search.fault_coverage import SearchCoverage, summarize_fault_coverage
 from splitbrain.harness.search.search_history import SearchHistory
-from splitbrain.harness.sim.env.config import Conditions
+from splitbrain.harness.sim.env.environment_parameters import Conditions
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.text import format_count
 
@@ -73,7 +73,7 @@ def run_plan(
         return run_plan_with_git_revision(plan, command)
     adapter = None
     if get_store_specific_checks(plan.system).needs_plan_fitting:
-        adapter = _prepare_plan_adapter(plan, default_environment_parameters(plan), progress, is_new_run=True)
+        adapter = _prepare_plan_adapter(plan, default_simulator_parameters(plan), progress, is_new_run=True)
         plan = fit_plan_to_adapter(plan, adapter.capabilities, progress.print_message)
     search_history = None
     if use_search_memory and uses_search_history(plan):

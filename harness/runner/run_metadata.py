@@ -5,7 +5,7 @@ from __future__ import annotations
 import platform
 from typing import Any, NotRequired, TypedDict
 
-from splitbrain.harness.adapters.builtin.builds import simulator_digest
+from splitbrain.harness.adapters.builtin.resolve_node_builds import hash_simulator_sources
 from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.cluster import cluster_capabilities
 from splitbrain.harness.config.plan import Plan
@@ -57,7 +57,7 @@ def collect_run_metadata(
     if adapter.other_build:
         metadata["other_build"] = {"name": plan.other_build, **adapter.other_build.metadata}
     if cluster_capabilities(plan.cluster).is_deterministic:
-        metadata["simulator"] = simulator_digest()
+        metadata["simulator"] = hash_simulator_sources()
     return metadata
 
 

@@ -80,7 +80,7 @@ def make_run_result(plan: Plan, outcome: Outcome, reasons: list[str], command: s
     )
 
 
-def interrupted_result(plan: Plan) -> RunResult:
+def make_interrupted_result(plan: Plan) -> RunResult:
     """Builds the result of a run that was interrupted before it produced any result."""
     result = make_run_result(plan, Outcome.INCONCLUSIVE, [INTERRUPTED_MESSAGE])
     result.findings = [Finding(Outcome.INCONCLUSIVE, Check.INTERRUPTED)]

@@ -16,16 +16,16 @@ from splitbrain.harness.adapters.builtin.log_dump import write_log_dump
 from splitbrain.harness.analysis.analyze import RunAnalysis, summarize_consensus_properties
 from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE, Finding, worst_outcome
 from splitbrain.harness.analysis.raft.consensus_properties import PROPERTIES_FILE, ConsensusProperty
-from splitbrain.harness.analysis.run_log import RunLog, actual_fault_schedule
+from splitbrain.harness.analysis.run_log import RunLog, schedule_with_actual_fault_times
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.counterexample import violating_operation
-from splitbrain.harness.reports.message_diagram import collect_messages
-from splitbrain.harness.reports.run_index import write_index
+from splitbrain.harness.reports.counterexample import find_violating_operation
+from splitbrain.harness.reports.message_diagram import merge_network_message_logs
+from splitbrain.harness.reports.run_index import write_run_index_page
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.run_report import write_counterexample, write_report
-from splitbrain.harness.reports.tables import write_tables
 from splitbrain.harness.reports.visualiser import write_visualiser
+from splitbrain.harness.reports.write_run_tables import write_tables
 from splitbrain.harness.run_dir import LEFT_OUT_FILE, MIB, RunFolder
 from splitbrain.harness.runner.run_metadata import RunMetadata
 from splitbrain.harness.runner.run_result import RunResult, result_from_analysis
@@ -170,7 +170,7 @@ def _write_replay_files(folder: RunFolder, scenario: Scenario, log: RunLog, resu
     is_deterministic = log.capabilities.is_deterministic
     if not is_deterministic and not log.extended_for:
         # schedule.json is rewritten, because faults may have been postponed or prolonged during the run.
-        folder.write_json("schedule.json", actual_fault_schedule(log))
+        folder.write_json("schedule.json", schedule_with_actual_fault_times(log))
     if is_deterministic or scenario.operations is not None or log.extended_ns:
         folder.write_json("scenario.json", build_replay_scenario(scenario, log, result.failure))
 
@@ -193,7 +193,7 @@ def _write_tables_and_reports(
     message = f"the report could not be written; try again: {_report_command(folder)}"
     with _log_and_ignore_errors(f"the report of {folder.path}", progress, message):
         write_tables(folder.path)
-        if message_statistics := collect_messages(folder.path):
+        if message_statistics := merge_network_message_logs(folder.path):
             progress.print_message(message_statistics)
         _prune_node_files(folder, progress)
         if outcome == Outcome.VIOLATION:
@@ -205,7 +205,7 @@ def _write_tables_and_reports(
         write_report(folder.path)
     message = f"the list of runs, {folder.out / 'index.html'}, could not be written; the run itself is complete"
     with _log_and_ignore_errors(f"the list of runs below {folder.out}", progress, message):
-        write_index(folder.out)
+        write_run_index_page(folder.out)
 
 
 @contextmanager
@@ -236,7 +236,7 @@ def _unix_time_of_failure(folder: Path) -> float:
     """Returns the wall-clock time at which the run failed, or at which it ended if the failure has no known time."""
     run = read_run(folder)
     end_ns = max((operation.end_ns or operation.start_ns for operation in run.operations), default=0)
-    if operation := violating_operation(run):
+    if operation := find_violating_operation(run):
         failure_ns = operation.start_ns
     elif run.broken_invariant:
         failure_ns = run.broken_invariant.at_ns

@@ -16,11 +16,11 @@ from splitbrain.harness.faults.catalog import (
     SCHEDULABLE_TYPES,
     all_variants_of,
     default_variants_of,
-    fault_type_of,
+    parse_fault_type_from_name,
 )
-from splitbrain.harness.faults.cluster_size import fault_fits_cluster
 from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS, list_supported_compound_faults
 from splitbrain.harness.faults.crash import CRASH, MINORITY_VARIANT, possible_crash_kinds
+from splitbrain.harness.faults.min_nodes_per_fault import fault_fits_cluster
 from splitbrain.harness.faults.version_change import VERSION
 
 # A planned fault stores its variant, such as the `leader` of `kill:leader`, in the parameter with this name.
@@ -34,7 +34,7 @@ def uses_search_history(plan: Plan) -> bool:
     """Returns whether runs of this plan read and extend the search history (what earlier runs have tried)."""
     if plan.cluster == "sim" or plan.scheduled_faults:
         return False
-    return CHAOS in plan.faults or any(FAULT_TYPES[fault_type_of(name)].exclusive for name in plan.faults)
+    return CHAOS in plan.faults or any(FAULT_TYPES[parse_fault_type_from_name(name)].exclusive for name in plan.faults)
 
 
 def excluded_fault_types(plan: Plan, unavailable_types: Collection[str] = ()) -> set[str]:
@@ -67,14 +67,16 @@ def allowed_fault_kinds(plan: Plan, unavailable_types: Collection[str] = ()) -> 
         excluded, node_count=plan.nodes, has_leader=plan.has_leader
     )
     for kind in enabled_opt_in_faults(plan, unavailable_types):
-        kinds_by_type.setdefault(fault_type_of(kind), []).append(kind)
+        kinds_by_type.setdefault(parse_fault_type_from_name(kind), []).append(kind)
     return {fault_type: kinds for fault_type, kinds in kinds_by_type.items() if kinds}
 
 
 def enabled_opt_in_faults(plan: Plan, unavailable_types: Collection[str] = ()) -> list[str]:
     """Returns the faults that are off by default, and that the user has enabled by naming them in `--faults`."""
     excluded = excluded_fault_types(plan, unavailable_types)
-    return [name for name in plan.faults if name in OPT_IN_VARIANTS and fault_type_of(name) not in excluded]
+    return [
+        name for name in plan.faults if name in OPT_IN_VARIANTS and parse_fault_type_from_name(name) not in excluded
+    ]
 
 
 def unused_opt_in_faults(plan: Plan, unavailable_types: Collection[str] = ()) -> list[str]:
@@ -107,7 +109,7 @@ def equivalent_fault_names(kind: str, node_count: int) -> list[str]:
     if node_count > 1 or target is None:
         return [kind]
     names = [kind.removesuffix(target) + other_target for other_target in SINGLE_NODE_TARGETS]
-    return [name for name in names if name == kind or name in _list_default_kinds(fault_type_of(kind))]
+    return [name for name in names if name == kind or name in _list_default_kinds(parse_fault_type_from_name(kind))]
 
 
 def fault_kind_name(fault: Fault) -> str:
@@ -142,7 +144,7 @@ def _group_named_kinds_by_type(plan: Plan) -> dict[str, list[str]]:
     """
     kinds_by_type: dict[str, list[str]] = {}
     for name in plan.faults:
-        fault_type = fault_type_of(name)
+        fault_type = parse_fault_type_from_name(name)
         kinds = _list_distinct_kinds(fault_type, plan.nodes) if name == fault_type else [name]
         kinds_by_type.setdefault(fault_type, []).extend(kinds)
     return kinds_by_type

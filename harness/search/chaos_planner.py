@@ -20,9 +20,14 @@ import msgspec
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.crash_coverage import NodePhase
-from splitbrain.harness.faults.catalog import FAULT_TYPES, NODE_KILLING_TYPES, fault_type_of, schedule_policy_for
+from splitbrain.harness.faults.catalog import (
+    FAULT_TYPES,
+    NODE_KILLING_TYPES,
+    get_scheduling_rules,
+    parse_fault_type_from_name,
+)
 from splitbrain.harness.faults.crash import CRASH
-from splitbrain.harness.faults.fault_type import shuffled_copy, without_parameters
+from splitbrain.harness.faults.fault_type import copy_fault_without_parameters, shuffled_copy
 from splitbrain.harness.faults.pause import PAUSE
 from splitbrain.harness.faults.schedule import postpone_faults
 from splitbrain.harness.search.allowed_faults import (
@@ -76,7 +81,9 @@ def plan_chaos_schedule(
     if PAUSE.name in excluded_fault_types(plan, unavailable_types):
         # A crash fault may pause the leader, so that the crashed node gets elected (the parameter `promote`).
         # Pauses are ruled out in this run, so `promote` is removed from all crash faults.
-        faults = [without_parameters(fault, "promote") if fault.family == CRASH.name else fault for fault in faults]
+        faults = [
+            copy_fault_without_parameters(fault, "promote") if fault.family == CRASH.name else fault for fault in faults
+        ]
     return tuple(sorted(faults, key=lambda fault: (fault.at, fault.id)))
 
 
@@ -203,7 +210,7 @@ class _EpisodePlanner:
         fault_type, _, variant = kind.partition(":")
         self._attempts_by_kind[kind] += 1
         self._planned_count_by_type[fault_type] += 1
-        policy = schedule_policy_for(fault_type, ())
+        policy = get_scheduling_rules(fault_type, ())
         end_ns = start_ns + self._to_scaled_ns(self._rng.uniform(*policy.timing.duration_seconds))
         order = shuffled_copy(self._rng, self._plan.node_ids)
         number = self._planned_count_by_type[fault_type]
@@ -213,7 +220,7 @@ class _EpisodePlanner:
     def _weighted_attempts_by_type(self) -> Counter[str]:
         attempts: Counter[str] = Counter()
         for kind, count in self._attempts_by_kind.items():
-            attempts[fault_type_of(kind)] += count
+            attempts[parse_fault_type_from_name(kind)] += count
         for fault_type in attempts:
             stats = self._search_history.stats_of_fault_type(fault_type)
             if stats.attempts and not stats.tries:

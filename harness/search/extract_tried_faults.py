@@ -9,7 +9,7 @@ import msgspec
 
 from splitbrain.harness.analysis.analyze import RunAnalysis
 from splitbrain.harness.analysis.findings import Finding
-from splitbrain.harness.analysis.run_log import RunLog, last_crash_fault
+from splitbrain.harness.analysis.run_log import RunLog, find_last_crash_fault
 from splitbrain.harness.cluster import FINAL_PHASES, Fault
 from splitbrain.harness.disk.crash_coverage import CrashAttempt, NodePhase
 from splitbrain.harness.fault_phase import FaultPhase
@@ -110,7 +110,7 @@ def _guess_culprit_fault(violations: Sequence[Finding], log: RunLog, analysis: R
     for finding in violations:
         if finding.check == Check.HISTORY or not finding.node:
             continue
-        if crash := last_crash_fault(log, finding.node, violation_ns):
+        if crash := find_last_crash_fault(log, finding.node, violation_ns):
             return crash
     effective_ids = {step.fault for step in log.fault_steps if step.phase == FaultPhase.TOOK_EFFECT}
     started_ids = [

@@ -8,7 +8,7 @@ from collections.abc import Collection
 import msgspec
 
 from splitbrain.harness.config.plan import CHAOS, Plan
-from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES, fault_type_of
+from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES, parse_fault_type_from_name
 from splitbrain.harness.search.allowed_faults import allowed_fault_kinds, equivalent_fault_names, unused_opt_in_faults
 from splitbrain.harness.search.search_history import (
     FailedCrashPoint,
@@ -36,7 +36,7 @@ class FaultKindSummary(msgspec.Struct, frozen=True):
 
     @property
     def fault_type(self) -> str:
-        return fault_type_of(self.kind)
+        return parse_fault_type_from_name(self.kind)
 
 
 class SearchCoverage(msgspec.Struct, frozen=True):

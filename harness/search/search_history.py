@@ -11,7 +11,7 @@ from typing import Literal
 import msgspec
 
 from splitbrain.harness.disk.crash_coverage import CoverageRecord, CrashAttempt, NodePhase
-from splitbrain.harness.faults.catalog import fault_type_of
+from splitbrain.harness.faults.catalog import parse_fault_type_from_name
 
 
 class SearchTotals(msgspec.Struct, frozen=True):
@@ -120,7 +120,7 @@ class SearchHistory(msgspec.Struct):
 
     def stats_of_fault_type(self, fault_type: str) -> FaultKindStats:
         """Returns the summed statistics of all variants of one fault type, for example of all `kill:...` faults."""
-        all_stats = [stats for kind, stats in self.kinds.items() if fault_type_of(kind) == fault_type]
+        all_stats = [stats for kind, stats in self.kinds.items() if parse_fault_type_from_name(kind) == fault_type]
         return FaultKindStats(
             attempts=sum(stats.attempts for stats in all_stats),
             tries=sum(stats.tries for stats in all_stats),

@@ -37,18 +37,22 @@ from splitbrain.harness.cluster import (
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, list_links_affected_by_fault
 from splitbrain.harness.faults.targets import resolve_targets
-from splitbrain.harness.sim.cluster_listener import SimulatedClusterListener
+from splitbrain.harness.sim.cluster_event_collector import SimulatedClusterListener
 from splitbrain.harness.sim.coverage.counters import Coverage
 from splitbrain.harness.sim.coverage.probes import ClusterProbes
 from splitbrain.harness.sim.env.admin_requests import find_newest_leader, schedule_membership_restore
 from splitbrain.harness.sim.env.clients import ClientContext, SimulatedClient
-from splitbrain.harness.sim.env.config import Conditions
-from splitbrain.harness.sim.env.fault_context import SimulatedFault, SimulatedFaultContext, break_peer_connection
+from splitbrain.harness.sim.env.environment_parameters import Conditions
+from splitbrain.harness.sim.env.fault_injection_primitives import (
+    SimulatedFault,
+    SimulatedFaultContext,
+    break_peer_connection,
+)
 from splitbrain.harness.sim.env.host import NodeCodeError, SimulatedHost, StepObserver
 from splitbrain.harness.sim.env.network import SimulatedNetwork
 from splitbrain.harness.sim.env.scheduler import SimulationScheduler
 from splitbrain.harness.sim.invariants.shadow_state import InvariantViolation
-from splitbrain.harness.sim.quorum_loss import simulate_quorum_loss
+from splitbrain.harness.sim.simulate_majority_disk_loss import simulate_quorum_loss
 from splitbrain.harness.util.units import SECOND
 from splitbrain.raftnode.build import Build
 from splitbrain.raftnode.messages import Configuration, Limits
@@ -63,7 +67,7 @@ EXTRA_EVENTS_PER_OPERATION = 100
 DEFAULT_LIMITS = Limits()
 
 
-def build_with_raft_limits(build: Build, limits: Limits) -> Build:
+def apply_raft_settings_to_build(build: Build, limits: Limits) -> Build:
     """Returns a copy of the node's build that uses these Raft settings, such as timeouts and batch sizes.
 
     Settings that the build itself has changed from the default are kept, because a deliberately planted bug may depend
@@ -79,7 +83,7 @@ def build_with_raft_limits(build: Build, limits: Limits) -> Build:
 
 def _list_node_builds(build: Build, conditions: Conditions, node_index: int) -> list[Build]:
     """Returns the builds that a node cycles through, one per start. They differ only in their Raft settings."""
-    return [build_with_raft_limits(build, limits) for limits in conditions.limits_for_node(node_index)]
+    return [apply_raft_settings_to_build(build, limits) for limits in conditions.limits_for_node(node_index)]
 
 
 def _resolve_fault_targets(ctx: SimulatedFaultContext, fault: Fault) -> SimulatedFault:

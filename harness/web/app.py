@@ -21,7 +21,7 @@ from starlette.responses import FileResponse, HTMLResponse, JSONResponse, Respon
 from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 
-from splitbrain.harness.campaigns.compare.result import Comparison, render_comparison_page
+from splitbrain.harness.campaigns.compare.comparison_result import Comparison, render_comparison_page
 from splitbrain.harness.reports.templates import render_html_page
 from splitbrain.harness.util.files import JSON_READ_ERRORS, path_to_text
 from splitbrain.harness.web.live_runs import LiveRunIndex

@@ -33,7 +33,7 @@ MOVED_HARNESS_MODULES = {
     "systems.maelstrom": "adapters.maelstrom.adapter",
     "systems.maelstrom_node": "adapters.maelstrom.node",
     "systems.maelstrom_services": "adapters.maelstrom.services",
-    "systems.requests": "adapters.builtin.requests",
+    "systems.requests": "adapters.builtin.operation_http_requests",
     "systems.splitbrain": "adapters.builtin.adapter",
     "systems.splitbrain_clients": "adapters.builtin.client",
     "systems.system": "adapters.api",

@@ -11,7 +11,7 @@ import pytest
 from splitbrain.checker import Budget, History, Progress, check, make_model
 from splitbrain.checker.budget import BudgetMeter
 from splitbrain.checker.history import OK, HistoryBuilder
-from splitbrain.checker.scheduling import batching, key_check
+from splitbrain.checker.scheduling import batching, check_single_key
 from splitbrain.checker.search import batched_register_search
 from splitbrain.checker.split_history import SelectedOperations, split_by_object
 from splitbrain.checker.verdict import VALID, Valid
@@ -51,10 +51,10 @@ def test_objects_that_a_batch_accepts_are_valid() -> None:
             for operations in split_by_object(history, MODEL).values()
             if isinstance(operations, SelectedOperations)
         ]
-        accepted = batched_register_search.find_valid_objects(MODEL, objects, BudgetMeter(Budget()))
+        accepted = batched_register_search.find_linearizable_registers(MODEL, objects, BudgetMeter(Budget()))
         assert accepted is not None
         for operations, is_accepted in zip(objects, accepted, strict=True):
-            outcome = key_check.check_key(MODEL, operations, BudgetMeter(Budget()), hard=True).outcome
+            outcome = check_single_key.check_key(MODEL, operations, BudgetMeter(Budget()), hard=True).outcome
             assert isinstance(outcome, Valid) or not is_accepted, (seed, list(operations))
             valid_count += isinstance(outcome, Valid)
             accepted_count += is_accepted
@@ -67,13 +67,13 @@ def individual_checks(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     monkeypatch.setattr(batching, "_MIN_TOTAL_OPS", 1)
     monkeypatch.setattr(batching, "_OPS_PER_BATCH", 100)
     checked_objects: list[Any] = []
-    check_key = key_check.check_key
+    check_key = check_single_key.check_key
 
     def record_check(*arguments: Any, **options: Any) -> Any:
         checked_objects.append(arguments[1])
         return check_key(*arguments, **options)
 
-    monkeypatch.setattr(key_check, "check_key", record_check)
+    monkeypatch.setattr(check_single_key, "check_key", record_check)
     return checked_objects
 
 

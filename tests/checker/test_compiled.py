@@ -13,21 +13,26 @@ from random import Random
 import msgspec
 import pytest
 
-from splitbrain.checker import algorithms, check, split_history
+from splitbrain.checker import check, choose_linearizability_algorithm, split_history
 from splitbrain.checker.budget import Budget, BudgetMeter
 from splitbrain.checker.fast import unique_value_registers
 from splitbrain.checker.history import FAIL, OK, History, HistoryBuilder, Op
 from splitbrain.checker.models.base import Model, State
+from splitbrain.checker.models.detect_unchecked_results import _PROBED_OPERATIONS
 from splitbrain.checker.models.lists import AppendList
 from splitbrain.checker.models.locks import Mutex
 from splitbrain.checker.models.registers import Register
 from splitbrain.checker.models.string_key_value import KeyValueStrings
-from splitbrain.checker.models.unused_results import _PROBED_OPERATIONS
-from splitbrain.checker.search import array_encoding, compiled_depth_first, effect_inference, resolve_info_ops
+from splitbrain.checker.search import (
+    classify_reads_and_writes,
+    compiled_depth_first,
+    encode_operations_as_arrays,
+    resolve_info_ops,
+)
 from splitbrain.checker.search.algorithm_dispatch import ObjectSearch
-from splitbrain.checker.search.array_encoding import OrderFound, ProblemArrays, Refuted
-from splitbrain.checker.search.compiled_frontier_sweep import CompiledSweep
-from splitbrain.checker.search.problem_encoding import Problem
+from splitbrain.checker.search.compiled_breadth_first_search import CompiledSweep
+from splitbrain.checker.search.encode_operations_as_arrays import OrderFound, ProblemArrays, Refuted
+from splitbrain.checker.search.encode_operations_as_integers import Problem
 from splitbrain.checker.transactions.jit import override_compile_threshold
 from splitbrain.checker.verdict import GaveUp, Invalid, Valid
 from tests.checker import test_agreement
@@ -51,7 +56,7 @@ SEARCH_LIMIT = 1 << 16
 
 def _run_compiled_algorithms(problem: Problem) -> dict[str, _Result]:
     """Returns the result of each compiled algorithm by name, before and after resolving the info operations."""
-    encoded = array_encoding.convert_problem_lists_to_arrays(problem)
+    encoded = encode_operations_as_arrays.convert_problem_lists_to_arrays(problem)
     results = _run_searches(encoded, problem, "")
     if encoded.has_assignment_form:
         resolved = resolve_info_ops.resolve_indeterminate_operations(encoded)
@@ -64,11 +69,11 @@ def _run_compiled_algorithms(problem: Problem) -> dict[str, _Result]:
     return results
 
 
-def make_table(encoded: ProblemArrays, problem: Problem) -> array_encoding.TransitionTable | None:
+def make_table(encoded: ProblemArrays, problem: Problem) -> encode_operations_as_arrays.TransitionTable | None:
     """Returns the transition table that the searches need, or None for a problem in assignment form."""
     if encoded.has_assignment_form:
         return None
-    return array_encoding.TransitionTable(problem.transitions, len(set(problem.classes)))
+    return encode_operations_as_arrays.TransitionTable(problem.transitions, len(set(problem.classes)))
 
 
 def _run_searches(encoded: ProblemArrays, problem: Problem, name: str) -> dict[str, _Result]:
@@ -144,17 +149,19 @@ def test_random_histories_agree_with_brute_force(model: Model) -> None:
 @pytest.mark.parametrize("model", [Register(), AppendList(), KeyValueStrings(), Mutex()])
 def test_compiled_portfolio_agrees_with_brute_force(monkeypatch: pytest.MonkeyPatch, model: Model) -> None:
     """Skipping each algorithm in turn exercises the ones that come after it."""
-    monkeypatch.setattr(algorithms, "MIN_OPS_FOR_COMPILED_SEARCH", 0)
+    monkeypatch.setattr(choose_linearizability_algorithm, "MIN_OPS_FOR_COMPILED_SEARCH", 0)
     deciding_algorithms = set()
     for seed in seeds(200):
         operations = simulate.small_history(Random(seed), model)
-        problem = algorithms.build_problem(model, operations)
+        problem = choose_linearizability_algorithm.build_linearizability_problem(model, operations)
         portfolio = [
-            *algorithms.quick_algorithms(problem, make_meter()),
-            *algorithms.thorough_algorithms(problem, make_meter()),
+            *choose_linearizability_algorithm.iter_fast_linearizability_checks(problem, make_meter()),
+            *choose_linearizability_algorithm.iter_exhaustive_linearizability_searches(problem, make_meter()),
         ]
         for skipped in ["", *{name for name, _ in portfolio}]:
-            result = algorithms.run_algorithms((entry for entry in portfolio if entry[0] != skipped), make_meter())
+            result = choose_linearizability_algorithm.run_algorithms(
+                (entry for entry in portfolio if entry[0] != skipped), make_meter()
+            )
             if isinstance(result.outcome, GaveUp):
                 continue
             deciding_algorithms.add(result.algorithm)
@@ -180,10 +187,11 @@ def test_too_many_open_operations_fall_back_to_plain_python() -> None:
             Op(process=n, f="read", result=value, type=OK, invoked=n, returned=n + 200)
             for n, value in enumerate([result] + [1] * 139, start=400)
         ]
-        problem = algorithms.build_problem(Register(), [*writes, *reads])
+        problem = choose_linearizability_algorithm.build_linearizability_problem(Register(), [*writes, *reads])
         assert ObjectSearch(problem, BudgetMeter(Budget()), large=True).has_too_many_open_ops
         assert isinstance(
-            algorithms.check_object_linearizability(Register(), [*writes, *reads], make_meter()), expected
+            choose_linearizability_algorithm.check_object_linearizability(Register(), [*writes, *reads], make_meter()),
+            expected,
         )
 
 
@@ -227,9 +235,9 @@ def test_model_without_declarations_agrees_with_brute_force(
     monkeypatch: pytest.MonkeyPatch, calls: int, *, only_full_reads: bool
 ) -> None:
     """The declarations are inferred if there are few states. Otherwise transitions are computed on demand."""
-    monkeypatch.setattr(effect_inference, "MAX_STEP_CALLS", calls)
+    monkeypatch.setattr(classify_reads_and_writes, "MAX_STEP_CALLS", calls)
     monkeypatch.setattr(split_history, "_MIN_OPS_FOR_COLUMNS", 0)
-    monkeypatch.setattr(algorithms, "MIN_OPS_FOR_COMPILED_SEARCH", 0)
+    monkeypatch.setattr(choose_linearizability_algorithm, "MIN_OPS_FOR_COMPILED_SEARCH", 0)
     inferred_count = 0
     for seed in seeds(250):
         source_history = _undeclared_register_history(seed, 8, only_full_reads=only_full_reads)
@@ -240,9 +248,11 @@ def test_model_without_declarations_agrees_with_brute_force(
         for history in (source_history, builder.finish()):
             (operations,) = split_history.split_by_object(history, model).values()
             inferred_count += ObjectSearch(
-                algorithms.build_problem(model, operations), BudgetMeter(Budget()), large=True
+                choose_linearizability_algorithm.build_linearizability_problem(model, operations),
+                BudgetMeter(Budget()),
+                large=True,
             ).arrays.has_assignment_form
-            outcome = algorithms.check_object_linearizability(model, operations, make_meter())
+            outcome = choose_linearizability_algorithm.check_object_linearizability(model, operations, make_meter())
             assert isinstance(outcome, Valid) == referee.is_linearizable(model, source_history.operations), seed
             if isinstance(outcome, Valid):
                 assert referee.find_witness_error(model, source_history.operations, outcome.witness) == "", seed
@@ -369,8 +379,8 @@ def list_signatures():
     loops = [obj for obj in gc.get_objects() if isinstance(obj, Dispatcher)]
     return {(loop.py_func.__module__, loop.__name__, types) for loop in loops for types in loop.signatures}
 
-precompile.compile_sweep()
-precompile.compile_depth_first()
+precompile.precompile_breadth_first_search()
+precompile.precompile_depth_first_search()
 precompile.compile_transaction_loops()
 precompiled = list_signatures()
 print(len(precompiled) > 5)
@@ -387,7 +397,7 @@ def test_zones_give_the_same_result_in_plain_python_and_compiled() -> None:
     """The evidence and the witness are identical. A refutation by `resolve_info_ops` always names two operations."""
     decided = 0
     for seed in seeds(600):
-        encoded = array_encoding.convert_problem_lists_to_arrays(
+        encoded = encode_operations_as_arrays.convert_problem_lists_to_arrays(
             Problem(Register(), simulate.small_history(Random(seed), Register()))
         )
         resolved: ProblemArrays | Refuted = encoded
@@ -445,7 +455,7 @@ def test_compiled_searches_give_up_when_they_reach_their_limit() -> None:
         model = (AppendList(), Register(), Register())[seed % 3]
         operations = simulate.small_history(Random(seed), model)
         problem, expected = Problem(model, operations), referee.is_linearizable(model, operations)
-        encoded = array_encoding.convert_problem_lists_to_arrays(problem)
+        encoded = encode_operations_as_arrays.convert_problem_lists_to_arrays(problem)
         table = make_table(encoded, problem)
         for outcome in (
             compiled_depth_first.run_compiled_depth_first_search(encoded, table, make_meter(), 2),
@@ -462,7 +472,7 @@ def test_info_write_that_is_read_before_its_invocation_is_refuted() -> None:
     read = Op(process=0, f="read", result=1, type=OK, invoked=0, returned=1)
     write = Op(process=1, f="write", value=1, type="info", invoked=2)
     resolved = resolve_info_ops.resolve_indeterminate_operations(
-        array_encoding.convert_problem_lists_to_arrays(Problem(Register(), [read, write]))
+        encode_operations_as_arrays.convert_problem_lists_to_arrays(Problem(Register(), [read, write]))
     )
     assert isinstance(resolved, Refuted)
     assert sorted(resolved.evidence) == [0, 1]

@@ -164,9 +164,9 @@ def test_message_names_the_operation_its_response_and_the_possible_states(model:
             texts = [text_formatting.shorten_with_ellipsis(state) for state in verdict.possible_states]
             listed_states = claim[1] or claim[3]
             if "indeterminate updates" in listed_states:
-                assert listed_states.startswith(text_formatting.join_alternatives(texts[:1]))
+                assert listed_states.startswith(text_formatting.join_with_commas_and_or(texts[:1]))
             else:
-                assert listed_states.removeprefix("the lock ") == text_formatting.join_alternatives(texts)
+                assert listed_states.removeprefix("the lock ") == text_formatting.join_with_commas_and_or(texts)
         effect = model.effect(op)
         if effect is not None and claim:
             assert model.describe(effect.requires) not in verdict.possible_states

@@ -16,7 +16,7 @@ import pytest
 from splitbrain.checker import HistoryError, Model, make_model
 from splitbrain.checker.__main__ import main
 from splitbrain.checker.check import Interrupted
-from splitbrain.checker.file_check import check_file
+from splitbrain.checker.check_history_file import check_file
 from splitbrain.checker.follow_growing_file import FollowOptions, FollowProgress, follow_file
 from splitbrain.harness.__main__ import run_command_line
 

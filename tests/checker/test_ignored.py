@@ -11,14 +11,14 @@ import typer
 
 from splitbrain.checker import History, HistoryError, ModelError, Verdict, check
 from splitbrain.checker.__main__ import main
-from splitbrain.checker.file_check import check_file
+from splitbrain.checker.check_history_file import check_file
+from splitbrain.checker.detect_unused_history_fields import find_unused_fields
 from splitbrain.checker.follow_growing_file import FollowOptions, follow_file
 from splitbrain.checker.formats.convert import convert
 from splitbrain.checker.formats.history_loader import load, load_from_bytes
 from splitbrain.checker.history import OPS_PER_BLOCK
-from splitbrain.checker.ignored_input import Ignored, IgnoredKind
 from splitbrain.checker.models.catalog import make_model
-from splitbrain.checker.unused_fields import find_unused_fields
+from splitbrain.checker.report_ignored_input import Ignored, IgnoredKind
 from splitbrain.harness.commands import check as check_command
 from tests.support.source_tree import ROOT
 

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from splitbrain.checker import Budget, History, Op, Verdict, check, split_history
-from splitbrain.checker.explain import explanation, large_register_failure, text_formatting
+from splitbrain.checker.explain import explanation, locate_register_violation, text_formatting
 from splitbrain.checker.history import FAIL, OK, HistoryBuilder
 from splitbrain.checker.models.registers import Register
 from splitbrain.checker.sessions import guarantees
@@ -118,7 +118,7 @@ def test_small_window_gives_the_same_possible_states(
     checker: SwitchableChecker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An indeterminate write that was read long ago cannot take effect again. Only old operations show that."""
-    monkeypatch.setattr(large_register_failure, "_WINDOW_RETURNS", 30)
+    monkeypatch.setattr(locate_register_violation, "_WINDOW_RETURNS", 30)
     for history in generate_histories(range(500, 530)):
         actual = checker.check(history, arrays=True)
         expected = checker.check(history, arrays=False)

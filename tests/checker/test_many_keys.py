@@ -9,7 +9,7 @@ import pytest
 from splitbrain.checker import Budget, History, Op, check, make_model
 from splitbrain.checker.budget import BudgetMeter
 from splitbrain.checker.explain import explanation
-from splitbrain.checker.scheduling.key_check import KeyCheck, KeyResult
+from splitbrain.checker.scheduling.check_single_key import KeyCheck, KeyResult
 from splitbrain.checker.scheduling.scheduler import KeyScheduler, Progress
 from splitbrain.checker.sessions import guarantees
 from splitbrain.checker.verdict import GaveUp

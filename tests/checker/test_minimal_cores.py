@@ -23,7 +23,7 @@ from splitbrain.checker.models.lists import AppendList
 from splitbrain.checker.models.locks import Mutex
 from splitbrain.checker.models.registers import Register
 from splitbrain.checker.models.string_key_value import KeyValueStrings
-from splitbrain.checker.search.array_encoding import Refuted
+from splitbrain.checker.search.encode_operations_as_arrays import Refuted
 from tests.support.checker import brute_force as referee
 from tests.support.checker import random_histories as simulate
 from tests.support.sampling import scaled_count, seeds
@@ -57,7 +57,7 @@ def is_invalid(model: Model, core: Sequence[Op], verdict: Verdict) -> bool:
     """Checks by brute force that the core has no linearization from any state in which it may start."""
     states = [model.init]
     if verdict.core_from == "any state":
-        states = minimal_counterexample.list_relevant_initial_states(model, core)
+        states = minimal_counterexample.list_initial_states_to_try(model, core)
     return not any(
         referee.is_linearizable(minimal_counterexample.copy_model_with_initial_state(model, state), core)
         for state in states

@@ -18,7 +18,7 @@ from splitbrain.checker.fast import counters
 from splitbrain.checker.models.base import Start
 from splitbrain.checker.models.catalog import infer_model_name
 from splitbrain.checker.models.update_result_inference import list_result_interpretations
-from splitbrain.checker.search.problem_encoding import Problem
+from splitbrain.checker.search.encode_operations_as_integers import Problem
 from splitbrain.checker.verdict import Invalid, Valid
 from tests.support.checker import compiled_path as forced
 from tests.support.checker.concurrent_clients import Event, record_history, sequential_events

@@ -114,9 +114,9 @@ def test_stream_agrees_with_check_on_the_verdict_and_the_first_impossible_operat
 @pytest.mark.parametrize("seed", range(8))
 def test_long_history_with_many_clients_is_checked_online(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """The limits are lowered so that the online sweep repeatedly forgets the operations that it no longer needs."""
-    monkeypatch.setattr("splitbrain.checker.search.online_sweep._RENUMBER_AFTER_OPS", 16)
+    monkeypatch.setattr("splitbrain.checker.search.incremental_linearizability_search._RENUMBER_AFTER_OPS", 16)
     # This limits how long the sweep waits for an operation that never gets a completion.
-    monkeypatch.setattr("splitbrain.checker.search.online_sweep._MAX_WAITING_EVENTS", 50)
+    monkeypatch.setattr("splitbrain.checker.search.incremental_linearizability_search._MAX_WAITING_EVENTS", 50)
     history = simulate.register_history(
         Random(seed), operations=800, clients=6, unanswered=0.02, values=seed % 3 * 3, keys=2
     )
@@ -218,7 +218,7 @@ def test_memory_is_bounded_by_what_is_open(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 def test_violation_after_eviction_is_found_and_briefly_explained(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("splitbrain.checker.search.online_sweep._RENUMBER_AFTER_OPS", 16)
+    monkeypatch.setattr("splitbrain.checker.search.incremental_linearizability_search._RENUMBER_AFTER_OPS", 16)
     checker = Checker(make_model("register"), Budget(seconds=None, bytes=400_000))
     for event in register_rounds(600):
         assert checker.feed(event) is None

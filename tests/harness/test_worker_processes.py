@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.process.orphans import process_start_ticks
+from splitbrain.harness.process.clean_up_orphan_processes import read_process_start_time
 from tests.support.source_tree import ROOT
 
 TIMEOUT_SECONDS = 60
@@ -40,7 +40,7 @@ seed_search.search_for_failing_seed(Plan(cluster="sim"), [1], None, SilentProgre
 """,
     "campaign and compare": """
 from splitbrain.harness.campaigns.jobs import Job
-from splitbrain.harness.campaigns.executors.local import LocalProcessPool
+from splitbrain.harness.campaigns.executors.local_process_pool import LocalProcessPool
 LocalProcessPool(job_runner=print_pid_and_sleep).submit_job(Job(0, 0, Plan(), (1,)))
 time.sleep(600)
 """,
@@ -73,7 +73,7 @@ def test_workers_end_when_their_parent_is_killed(name: str, tmp_path: Path) -> N
             worker_pid = int(parent.stdout.readline())
         finally:
             parent.kill()
-    has_ended = wait_until(lambda: not process_start_ticks(worker_pid))
+    has_ended = wait_until(lambda: not read_process_start_time(worker_pid))
     if not has_ended:
         os.kill(worker_pid, signal.SIGKILL)
     assert has_ended

@@ -124,6 +124,6 @@ def test_a_planted_bug_is_found(name: str) -> None:
 
 @pytest.mark.parametrize("module", [core, elections, reads, replication])
 def test_message_sent_before_its_persist_is_detected(module: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "persist_number_required_to_send", lambda *_: 0)
+    monkeypatch.setattr(module, "get_disk_write_to_await_before_sending", lambda *_: 0)
     with pytest.raises(InvariantViolation, match="promise-kept"):
         run_seeds()

@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from splitbrain.raftnode import lists, snapshot_content
+from splitbrain.raftnode import lists, snapshot_encoding
 from splitbrain.raftnode.lists import CHUNK_LENGTH, Grown
-from splitbrain.raftnode.snapshot_content import decode_snapshot_parts, encode_snapshot_parts
+from splitbrain.raftnode.snapshot_encoding import decode_snapshot_parts, encode_snapshot_parts
 
 ELEMENTS = st.lists(st.none() | st.integers(0, 300) | st.text(max_size=3) | st.lists(st.booleans()))
 encode = msgspec.json.Encoder(enc_hook=list).encode
@@ -49,5 +49,5 @@ def test_grown_and_plain_lists_have_the_same_snapshot_encoding(length: int, monk
         encode_snapshot_parts({"l": Grown.from_list(plain)}, {"s": (1, "ok", [Grown.from_list(plain)], 1, 1)}, 10)
     )
     assert parts == list(encode_snapshot_parts({"l": plain}, {"s": (1, "ok", [plain], 1, 1)}, 10))
-    monkeypatch.setattr(snapshot_content, "MAX_PART_BYTES", 100)
+    monkeypatch.setattr(snapshot_encoding, "MAX_PART_BYTES", 100)
     assert decode_snapshot_parts(parts)[0] == {"l": plain}

@@ -32,7 +32,7 @@ from splitbrain.raftnode.messages import (
     Snapshot,
     SnapshotReady,
 )
-from splitbrain.raftnode.snapshot_content import LAST, MORE, ContentError, decode_snapshot_parts, encode_snapshot_parts
+from splitbrain.raftnode.snapshot_encoding import LAST, MORE, ContentError, decode_snapshot_parts, encode_snapshot_parts
 from splitbrain.raftnode.snapshot_file import read_snapshot
 from splitbrain.raftnode.storage import DURABLE, Recovered, WriteAheadLog, open_log
 from splitbrain.raftnode.wire import encode

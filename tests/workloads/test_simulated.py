@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from splitbrain.harness.adapters.builtin.requests import OPERATIONS
+from splitbrain.harness.adapters.builtin.operation_http_requests import OPERATIONS
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario
 from splitbrain.harness.sim.env.host import StepObserver
@@ -28,7 +28,7 @@ SOURCES = (
     "raftnode",
     "harness/sim",
     "harness/sim/env",
-    "harness/adapters/builtin/requests.py",
+    "harness/adapters/builtin/operation_http_requests.py",
     "checker/models",
 )
 

@@ -8,9 +8,9 @@ import re
 from itertools import islice
 
 from ...history import History, HistoryError
-from ...ignored_input import Ignored, IgnoredKind
+from ...report_ignored_input import Ignored, IgnoredKind
 from .. import input_limits
-from ..byte_source import HEAD_BYTES, Source
+from ..input_byte_reader import HEAD_BYTES, Source
 from . import workbooks
 from .cell_parsing import normalize_cell
 from .rows_to_history import (

@@ -21,12 +21,12 @@ from ...history import (
     rename_columns_clashing_with_event_fields,
     split_completion_value,
 )
-from ...ignored_input import Ignored, IgnoredKind
-from ...models.http_statuses import USUAL_STATUSES, status_code
+from ...models.http_status_outcomes import USUAL_STATUSES, status_code
+from ...report_ignored_input import Ignored, IgnoredKind
 from ...value_interning import freeze
-from ..http_status_fields import are_http_statuses, is_http_status_field_name
+from ..apply_http_status_fields import are_http_statuses, is_http_status_field_name
 from ..input_limits import iter_with_budget_checks
-from ..reader_helpers import flatten_keyed_transaction, pair_invocations_with_completions
+from ..reader_helpers import pair_invocations_with_completions, unwrap_jepsen_independent_transaction
 from ..writer_helpers import ECHOED_FUNCTIONS
 from .cell_parsing import (
     CellError,
@@ -37,7 +37,7 @@ from .cell_parsing import (
     parse_event_type,
     parse_extra_column_cell,
 )
-from .column_names import (
+from .infer_column_roles import (
     Column,
     assign_column_roles,
     is_header_row,
@@ -50,7 +50,7 @@ from .timestamps import (
     UNITS,
     Timestamp,
     convert_time_columns_to_ns,
-    find_time_with_ambiguous_point,
+    find_time_with_possible_thousands_separator,
     is_never_returned_sentinel,
     parse_timestamp,
     reject_thousands_separators,
@@ -361,7 +361,11 @@ class _TableReader:
             f = functions[index]
             if event_type != INVOKE and (result is not None or (f is not None and f in functions_with_results)):
                 event["value"] = result
-            event |= {"type": event_type, "time": times[index], "value": flatten_keyed_transaction(event["value"])}
+            event |= {
+                "type": event_type,
+                "time": times[index],
+                "value": unwrap_jepsen_independent_transaction(event["value"]),
+            }
             if f:
                 event["f"] = f
             if (
@@ -390,8 +394,8 @@ class _TableReader:
                 raise HistoryError(
                     "an operation without a function: remove rows that are not operations, such as totals", row.number
                 )
-            value = flatten_keyed_transaction(values[index])
-            result = flatten_keyed_transaction(results[index])
+            value = unwrap_jepsen_independent_transaction(values[index])
+            result = unwrap_jepsen_independent_transaction(results[index])
             if f not in functions_with_results and self._is_result_in_value_column(f):
                 result = value
             elif "value" not in self._columns and f in ECHOED_FUNCTIONS and not isinstance(result, bool):
@@ -430,7 +434,7 @@ class _TableReader:
         if end is None:
             return INFO
         if any(normalize_cell(row.cells[column.position]) for column in self._http_columns):
-            return OK  # `apply_http_statuses` sets the real outcome later.
+            return OK  # `set_outcomes_from_http_statuses` sets the real outcome later.
         if "type" in self._columns:
             return OK
         if error:
@@ -521,7 +525,9 @@ class _TableReader:
         Raises `HistoryError` instead if the table seems to use decimal commas. The ambiguity does not affect the order
         of the operations.
         """
-        example = find_time_with_ambiguous_point(row.cells[column.position] for row in self._rows for column in columns)
+        example = find_time_with_possible_thousands_separator(
+            row.cells[column.position] for row in self._rows for column in columns
+        )
         if example is None:
             return
         problem = f"the time {example} may mean {example.replace('.', '')} or a fraction"

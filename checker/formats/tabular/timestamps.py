@@ -190,7 +190,7 @@ def reject_thousands_separators(timestamps: Iterable[Timestamp | None]) -> None:
         )
 
 
-def find_time_with_ambiguous_point(cells: Iterable[Any]) -> str | None:
+def find_time_with_possible_thousands_separator(cells: Iterable[Any]) -> str | None:
     """Returns the first time if all times look like 1.500, where the point could be a thousands separator."""
     texts = [str(cell).strip() for cell in cells if normalize_cell(cell) and not is_never_returned_sentinel(cell)]
     if texts and all(map(_THOUSANDS_WITH_POINT.fullmatch, texts)):

@@ -73,7 +73,7 @@ def _enforce_sheet_size_limit(rows: int, columns: int) -> None:
             f"{input_limits.MAX_SHEET_CELLS:,} "
             "cells: delete stray cells outside the table, or save the table as CSV"
         )
-    input_limits.require_memory_in_budget(rows * columns * _CELL_BYTES)
+    input_limits.raise_if_over_memory_budget(rows * columns * _CELL_BYTES)
 
 
 def _compact_archive(data: bytes) -> bytes | None:
@@ -88,7 +88,7 @@ def _compact_archive(data: bytes) -> bytes | None:
                 f"the workbook unpacks to {size:,} bytes, more than the limit of "
                 f"{input_limits.MAX_WORKBOOK_BYTES >> 30} GiB: save the table as CSV"
             )
-        input_limits.require_memory_in_budget(size)
+        input_limits.raise_if_over_memory_budget(size)
         members = {member.filename: archive.read(member) for member in archive.infolist()}
     _enforce_ods_size_limits(members.get("content.xml", b""))
     sheets = [name for name, content in members.items() if _XLSX_DATA.search(content)]

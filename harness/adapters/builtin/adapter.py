@@ -7,7 +7,7 @@ from typing import Any
 
 from splitbrain.harness.adapters.api import Members, Node, NotDone, Position, System, http_request
 from splitbrain.harness.adapters.builtin.client import StoreClient
-from splitbrain.harness.adapters.builtin.requests import OPERATIONS
+from splitbrain.harness.adapters.builtin.operation_http_requests import OPERATIONS
 
 PEER_PORT = 7002
 # A node is reported as the leader only if a majority has responded to it within this many milliseconds. Raft followers
@@ -25,7 +25,7 @@ class Splitbrain(System):
 
     def prepare(self) -> Mapping[str, Any]:
         # This import is slow, and the client processes, which also load this adapter, do not need it.
-        from splitbrain.harness.adapters.builtin.builds import prepare_build_settings
+        from splitbrain.harness.adapters.builtin.resolve_node_builds import prepare_build_settings
 
         return prepare_build_settings(self.build or "current", self.settings)
 

@@ -1,4 +1,4 @@
-"""The client of the built-in store on real nodes. It sends the HTTP requests that `requests.py` has planned."""
+"""The client of the built-in store on real nodes. It sends the HTTP requests of `operation_http_requests.py`."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from splitbrain.harness.adapters.api import Unreachable, begin_operation, http_request
-from splitbrain.harness.adapters.builtin.requests import StoreSession, parse_response
+from splitbrain.harness.adapters.builtin.operation_http_requests import StoreSession, parse_response
 from splitbrain.harness.adapters.client_threads import AdapterClient, ClientGroup, describe_error
 from splitbrain.harness.cluster import OperationAttempt, OperationRequest
 from splitbrain.harness.util.units import SECOND

@@ -15,7 +15,7 @@ from dataclasses import replace
 from typing import Any
 
 from splitbrain.harness.adapters.api import HttpResponse, Node, NotDone, System, http_request
-from splitbrain.harness.adapters.store_program import resolve_program
+from splitbrain.harness.adapters.resolve_store_executable import resolve_program
 
 PEER_PORT = 2380
 TRIES = 100  # An append makes at most this many attempts if other clients keep changing the list.

@@ -26,7 +26,7 @@ from nats.js.errors import APIError, KeyWrongLastSequenceError, NotFoundError
 from nats.js.kv import KV_OP, KeyValue
 
 from splitbrain.harness.adapters.api import STALE_READS, Node, System, http_request
-from splitbrain.harness.adapters.store_program import resolve_program
+from splitbrain.harness.adapters.resolve_store_executable import resolve_program
 
 CONFIG = """\
 server_name: {node.name}

@@ -19,7 +19,7 @@ from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Edge, Fault
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES, SIMULTANEOUS_OUTAGE_TYPES
-from splitbrain.harness.faults.description_helpers import format_nodes
+from splitbrain.harness.faults.format_fault_descriptions import format_nodes
 from splitbrain.harness.faults.membership import MEMBERS
 from splitbrain.harness.faults.partition import PARTITION, SYMMETRIC_PARTITION_KINDS
 from splitbrain.harness.outcome import Check

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from splitbrain.harness.analysis.raft.events import UNKNOWN, EventLine
-from splitbrain.harness.analysis.raft.replay_state import (
+from splitbrain.harness.analysis.raft.read_event_logs import UNKNOWN, EventLine
+from splitbrain.harness.analysis.raft.reconstructed_cluster_state import (
     LogPrefix,
     ReplayedCluster,
     ReplayedNode,
     VoterGroups,
-    append_recent_prefix,
+    append_to_bounded_prefix_list,
 )
 from splitbrain.harness.util.text import format_count
 
@@ -73,7 +73,7 @@ def _check_durable_state(cluster: ReplayedCluster, node: ReplayedNode, event: Ev
         cluster.record_vote(node, event.vote, f"has a vote for {event.vote} on its disk")
     durable_index = node.durable_prefixes[-1].index if node.durable_prefixes else 0
     if event.last > durable_index:
-        append_recent_prefix(node.durable_prefixes, LogPrefix(event.last, event.digest))
+        append_to_bounded_prefix_list(node.durable_prefixes, LogPrefix(event.last, event.digest))
 
 
 # --- Elections ---
@@ -169,7 +169,7 @@ def _check_appended_entries(cluster: ReplayedCluster, node: ReplayedNode, event:
         cluster.report_violation("form", message)
     node.last_index = event.last
     whole_log = LogPrefix(event.last, event.digest, event.term)
-    append_recent_prefix(node.log_prefixes, whole_log)
+    append_to_bounded_prefix_list(node.log_prefixes, whole_log)
     cluster.check_log_matching(node, whole_log)
 
 

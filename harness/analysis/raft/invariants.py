@@ -42,8 +42,8 @@ import msgspec
 from splitbrain.checker.verdict import INVALID, UNKNOWN, VALID
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.raft.event_checks import CHECKS_BY_EVENT_KIND
-from splitbrain.harness.analysis.raft.events import EventSource, ReportedCommits, merge_events_by_time
-from splitbrain.harness.analysis.raft.replay_state import RaftEventMarker, ReplayedCluster
+from splitbrain.harness.analysis.raft.read_event_logs import EventSource, ReportedCommits, merge_events_by_time
+from splitbrain.harness.analysis.raft.reconstructed_cluster_state import RaftEventMarker, ReplayedCluster
 
 RULES_PROVED_BY_TWO_EVENTS = frozenset({"election-safety", "one-vote-a-term", "log-matching"})
 

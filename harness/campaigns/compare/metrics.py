@@ -51,7 +51,7 @@ class RunMetrics(msgspec.Struct, frozen=True):
     metrics: dict[str, float]
 
 
-def measure_run(record: RunResult, plan: Plan) -> RunMetrics:
+def compute_run_performance_metrics(record: RunResult, plan: Plan) -> RunMetrics:
     """Computes a run's metrics from its tables. If the cluster never started, there are no tables, and all are NaN."""
     tables = Path(record.run) / "tables"
     metrics = {metric.key: math.nan for metric in METRICS}

@@ -12,9 +12,7 @@ from pathlib import Path
 from statistics import fmean
 
 from splitbrain.harness.analysis.findings import worst_outcome
-from splitbrain.harness.campaigns.compare.intervals import Ratio, estimate_geometric_mean
-from splitbrain.harness.campaigns.compare.metrics import METRICS, ComparisonMetric, RunMetrics
-from splitbrain.harness.campaigns.compare.result import (
+from splitbrain.harness.campaigns.compare.comparison_result import (
     MIN_PAIRS,
     PRIMARY_METRIC,
     SIGNIFICANCE_LEVEL,
@@ -23,12 +21,14 @@ from splitbrain.harness.campaigns.compare.result import (
     ComparisonRow,
     LimitStatus,
     PairedRuns,
-    check_limits,
-    estimate_ratios,
+    check_performance_limits,
+    estimate_metric_ratios_between_builds,
     format_fraction_as_percent,
     format_min_detectable_difference,
     is_run_conclusive,
 )
+from splitbrain.harness.campaigns.compare.confidence_intervals import Ratio, estimate_geometric_mean
+from splitbrain.harness.campaigns.compare.metrics import METRICS, ComparisonMetric, RunMetrics
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.stats import Estimate, fisher_exact_p_value, wilson_interval
 from splitbrain.harness.util.text import format_count, join_with_and
@@ -46,7 +46,7 @@ def analyze_comparison(
     """
     records = [run.record for _, run in pairs.runs]
     a, b = pairs.split_by_build()
-    ratios = estimate_ratios(pairs)
+    ratios = estimate_metric_ratios_between_builds(pairs)
     outcome, message = _decide_outcome_and_message(pairs, ratios, limits, target_difference)
     interrupted = any(record.is_interrupted for record in records)
     return Comparison(
@@ -78,7 +78,7 @@ def _decide_outcome_and_message(
     if not new_failures and (problem := _explain_too_few_conclusive_pairs(pairs)):
         return problem
 
-    limit_statuses = check_limits(a, b, ratios, limits)
+    limit_statuses = check_performance_limits(a, b, ratios, limits)
     if new_failures or LimitStatus.EXCEEDED in limit_statuses.values():
         outcome = Outcome.VIOLATION
     elif LimitStatus.UNDECIDED in limit_statuses.values() or (limits and not limit_statuses):

@@ -22,10 +22,10 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.harness.adapters.builtin.builds import PROJECT_ROOT
+from splitbrain.harness.adapters.builtin.resolve_node_builds import PROJECT_ROOT
 from splitbrain.harness.adapters.install_dependencies import LogMessage, install_libraries
 from splitbrain.harness.campaigns.executors import dask_task
-from splitbrain.harness.campaigns.executors.local import (
+from splitbrain.harness.campaigns.executors.local_process_pool import (
     POLL_TIMEOUT_SECONDS,
     WorkerPool,
     compute_job_timeout_seconds,

@@ -7,20 +7,20 @@ from collections.abc import Sequence
 from functools import partial
 from itertools import islice
 
+from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, find_disappeared_failures
 from splitbrain.harness.campaigns.failure_groups import (
     GroupStatus,
     GroupSummary,
     format_failure_rate,
-    read_earlier_summaries,
+    read_earlier_campaign_summaries,
 )
-from splitbrain.harness.campaigns.fault_coverage import coverage_by_store
+from splitbrain.harness.campaigns.fault_coverage import sum_fault_coverage_by_store
 from splitbrain.harness.campaigns.output.markdown import (
     describe_how_much_was_tested,
     find_example_pages,
     format_campaign_headline,
     format_configuration_table_rows,
 )
-from splitbrain.harness.campaigns.report import CampaignReport, find_disappeared_failures
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.outcome_explanation import OUTCOME_LABELS
 from splitbrain.harness.reports.rule_descriptions import RULE_DESCRIPTIONS
@@ -33,8 +33,8 @@ STATUS_LABELS = {GroupStatus.NEW: "New", GroupStatus.BACK: "Back: it was marked 
 
 
 def render_campaign_page(report: CampaignReport, groups: Sequence[GroupSummary]) -> str:
-    coverage = coverage_by_store(report.results)
-    earlier_campaigns = read_earlier_summaries(report.folder, report.metadata.campaign)
+    coverage = sum_fault_coverage_by_store(report.results)
+    earlier_campaigns = read_earlier_campaign_summaries(report.folder, report.metadata.campaign)
     return render_html_page(
         "campaign.html",
         report.outcome,

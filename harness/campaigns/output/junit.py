@@ -13,11 +13,11 @@ from pathlib import Path
 from xml.etree import ElementTree as ET
 
 from splitbrain.checker.terminal_escaping import escape_controls
-from splitbrain.harness.campaigns.jobs import format_reasons_by_signature
+from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
+from splitbrain.harness.campaigns.jobs import format_one_message_per_violation_type
 from splitbrain.harness.campaigns.matrix import Cell
-from splitbrain.harness.campaigns.report import CampaignReport
 from splitbrain.harness.config.rerun_command import describe_non_default_fields
-from splitbrain.harness.failures.replay import repeat_command
+from splitbrain.harness.failures.replay import format_command_to_repeat_run
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.util.text import format_count
 
@@ -66,13 +66,15 @@ def _generate_test_case_per_run(report: CampaignReport, cell_index: int) -> Iter
     cell = report.metadata.cells[cell_index]
     known_signatures = report.find_known_signatures(cell_index)
     for record in report.results.records_by_cell[cell_index]:
-        failures = format_reasons_by_signature(record.findings)
+        failures = format_one_message_per_violation_type(record.findings)
         new_reasons = [
             reason
             for signature, reason in failures.items()
             if report.results.qualify_signature(cell_index, signature) not in known_signatures
         ]
-        command = repeat_command(cell.plan, Path(record.run), record.command) if record.run else record.command
+        command = (
+            format_command_to_repeat_run(cell.plan, Path(record.run), record.command) if record.run else record.command
+        )
         lines = [*dict.fromkeys([*new_reasons, *record.reasons]), f"run: {record.run}", f"again: {command}"]
         case = _make_test_case(report, cell, f"seed {record.seed}", record.wall_seconds)
         _add_outcome_element(case, record.outcome, lines, is_known=bool(failures) and not new_reasons)

@@ -6,10 +6,10 @@ import os
 from collections import Counter
 from collections.abc import Iterator, Sequence
 
-from splitbrain.harness.campaigns.aggregate import CellTally
+from splitbrain.harness.campaigns.aggregate_results import CellTally
+from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, find_disappeared_failures
 from splitbrain.harness.campaigns.failure_groups import GroupStatus, GroupSummary, format_failure_rate
-from splitbrain.harness.campaigns.fault_coverage import coverage_by_store
-from splitbrain.harness.campaigns.report import CampaignReport, find_disappeared_failures
+from splitbrain.harness.campaigns.fault_coverage import sum_fault_coverage_by_store
 from splitbrain.harness.config.rerun_command import describe_non_default_fields
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.fault_coverage_text import describe_coverage_map
@@ -24,7 +24,7 @@ SECONDS_PER_HOUR = 3600.0
 def render_markdown_summary(report: CampaignReport, groups: Sequence[GroupSummary]) -> str:
     tallies = report.results.tallies
     counts = {outcome: sum(tally.outcomes[outcome] for tally in tallies) for outcome in Outcome}
-    coverage_maps = coverage_by_store(report.results)
+    coverage_maps = sum_fault_coverage_by_store(report.results)
     return render_markdown_document(
         "summary.markdown",
         campaign=report,

@@ -5,12 +5,17 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from random import Random
 
-from splitbrain.harness.faults.compound import blocked_syncs, failovers, restart_scenarios, stale_leaders
-from splitbrain.harness.faults.compound.real_driver import run_real_compound_fault, track_syncs_if_possible
-from splitbrain.harness.faults.compound.simulated_driver import (
+from splitbrain.harness.faults.compound import (
+    blocked_fsync_scenarios,
+    leader_election_scenarios,
+    restart_scenarios,
+    stale_leader_scenarios,
+)
+from splitbrain.harness.faults.compound.run_in_simulator import (
     end_simulated_compound_fault,
     start_simulated_compound_fault,
 )
+from splitbrain.harness.faults.compound.run_on_real_nodes import run_real_compound_fault, track_syncs_if_possible
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -24,7 +29,12 @@ from splitbrain.harness.faults.partition import partition_unsupported_reason
 
 COMPOUND_FAULTS = {
     compound.name: compound
-    for compound in (*failovers.MOVES, *stale_leaders.MOVES, *restart_scenarios.MOVES, *blocked_syncs.MOVES)
+    for compound in (
+        *leader_election_scenarios.MOVES,
+        *stale_leader_scenarios.MOVES,
+        *restart_scenarios.MOVES,
+        *blocked_fsync_scenarios.MOVES,
+    )
 }
 DEFAULT_COMPOUND_FAULTS = tuple(name for name, compound in COMPOUND_FAULTS.items() if not compound.opt_in)
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from functools import partial
 
-from splitbrain.harness.faults.compound.definition import CompoundFault
-from splitbrain.harness.faults.compound.failovers import UPDATES_TO_EXPOSE_LOSS
-from splitbrain.harness.faults.compound.script import Script
-from splitbrain.harness.faults.compound.sync_blocker import cut_power_during_sync
+from splitbrain.harness.faults.compound.block_node_at_fsync import cut_power_during_sync
+from splitbrain.harness.faults.compound.compound_fault_definition import CompoundFault
+from splitbrain.harness.faults.compound.leader_election_scenarios import UPDATES_TO_EXPOSE_LOSS
+from splitbrain.harness.faults.compound.scenario_scripting_api import Script
 
 # In a store with a low snapshot threshold, a node that has missed this many updates needs a snapshot to catch up.
 MISSED_UPDATES = 150

@@ -24,7 +24,7 @@ from splitbrain.harness.net.netns.nftables_expressions import (
     drop_packet,
     load_packet_bytes,
     mask_register_bits,
-    match_after_packet_count,
+    match_all_but_first_packets,
     match_register_value,
 )
 
@@ -49,6 +49,6 @@ def create_response_drop_table(name: str, allowed_packets: int) -> AddressPairTa
     """Creates the nftables table that implements `LossyNetwork.drop_responses`. Raises `HostError`."""
     action = []
     if allowed_packets:
-        action.append(match_after_packet_count(min(allowed_packets, MAX_ALLOWED_PACKETS)))
+        action.append(match_all_but_first_packets(min(allowed_packets, MAX_ALLOWED_PACKETS)))
     action.append(drop_packet())
     return AddressPairTable("bridge", f"{name}-mute", "mute", action, BRIDGE_CHAINS, MATCH_TCP_PUSH)

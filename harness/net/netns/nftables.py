@@ -2,7 +2,8 @@
 
 A table has one set of (source, target) pairs, so every change of the pairs is atomic. It also has one chain for each
 netfilter hook at which it sees packets. The table is owned by its netlink socket, so the kernel removes it when this
-process exits, even on SIGKILL. `bridge_network.py`, `drop_responses.py` and `impairment.py` define the actual tables.
+process exits, even on SIGKILL. `bridge_network.py`, `drop_responses.py` and `inject_packet_faults.py` define the actual
+tables.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ from splitbrain.harness.net.netns.nftables_expressions import (
     NFTA_EXPR_DATA,
     NFTA_EXPR_NAME,
     NFTA_LIST_ELEM,
-    data_value_attribute,
+    encode_constant_attribute,
     match_address_pair_in_set,
 )
 from splitbrain.harness.util.errors import HostError
@@ -232,7 +233,7 @@ class AddressPairTable:
         if not pairs:
             return
         keys = [socket.inet_aton(source) + socket.inet_aton(target) for source, target in sorted(pairs)]
-        elements = [nested_attribute(NFTA_LIST_ELEM, data_value_attribute(NFTA_SET_ELEM_KEY, key)) for key in keys]
+        elements = [nested_attribute(NFTA_LIST_ELEM, encode_constant_attribute(NFTA_SET_ELEM_KEY, key)) for key in keys]
         element_list = nested_attribute(NFTA_SET_ELEM_LIST_ELEMENTS, *elements)
         self._commit_transaction([self._build_element_request(message_type, element_list, flags=flags)])
 

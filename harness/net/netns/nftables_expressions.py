@@ -73,7 +73,7 @@ def _encode_expression(name: str, *attributes: bytes) -> bytes:
     )
 
 
-def data_value_attribute(attribute_type: int, value: bytes) -> bytes:
+def encode_constant_attribute(attribute_type: int, value: bytes) -> bytes:
     """Encodes an attribute that holds a constant, which nftables wraps in NFTA_DATA_VALUE."""
     return nested_attribute(attribute_type, bytes_attribute(NFTA_DATA_VALUE, value))
 
@@ -95,7 +95,7 @@ def match_register_value(value: bytes) -> bytes:
         "cmp",
         be32_attribute(NFTA_CMP_SREG, NFT_REG_1),
         be32_attribute(NFTA_CMP_OP, NFT_CMP_EQ),
-        data_value_attribute(NFTA_CMP_DATA, value),
+        encode_constant_attribute(NFTA_CMP_DATA, value),
     )
 
 
@@ -106,8 +106,8 @@ def mask_register_bits(mask: bytes) -> bytes:
         be32_attribute(NFTA_BITWISE_SREG, NFT_REG_1),
         be32_attribute(NFTA_BITWISE_DREG, NFT_REG_1),
         be32_attribute(NFTA_BITWISE_LEN, len(mask)),
-        data_value_attribute(NFTA_BITWISE_MASK, mask),
-        data_value_attribute(NFTA_BITWISE_XOR, bytes(len(mask))),
+        encode_constant_attribute(NFTA_BITWISE_MASK, mask),
+        encode_constant_attribute(NFTA_BITWISE_XOR, bytes(len(mask))),
     )
 
 
@@ -130,7 +130,7 @@ def match_address_pair_in_set(set_name: str, set_id: int) -> list[bytes]:
     ]
 
 
-def match_after_packet_count(packet_count: int) -> bytes:
+def match_all_but_first_packets(packet_count: int) -> bytes:
     """Returns the expression of `limit rate over 1/hour burst N packets`, which matches all but the first N packets."""
     return _encode_expression(
         "limit",
@@ -158,7 +158,7 @@ def forward_packet_to_interface(interface_index: int) -> list[bytes]:
         _encode_expression(
             "immediate",
             be32_attribute(NFTA_IMMEDIATE_DREG, NFT_REG_1),
-            data_value_attribute(NFTA_IMMEDIATE_DATA, struct.pack("=I", interface_index)),
+            encode_constant_attribute(NFTA_IMMEDIATE_DATA, struct.pack("=I", interface_index)),
         ),
         _encode_expression("fwd", be32_attribute(NFTA_FWD_SREG_DEV, NFT_REG_1)),
     ]

@@ -5,7 +5,7 @@ A relay refuses connections whenever its target does. During a partition in eith
 When the partition heals, TCP's exponential backoff could keep clients waiting for a long time. So the relay connects to
 each waiting client, and TCP merges the two attempts into one connection (simultaneous open, RFC 9293).
 
-Delays apply only to the data (`streams.py`), not to the TCP handshake.
+Delays apply only to the data (`forward_tcp_data.py`), not to the TCP handshake.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from pathlib import Path
 
 from splitbrain.harness.net.interface import AddressPair, Impairment
 from splitbrain.harness.net.proxy.connect_intercept import IP_BIND_ADDRESS_NO_PORT
-from splitbrain.harness.net.proxy.streams import ProxyLink, ResponseDropper, start_relaying
+from splitbrain.harness.net.proxy.forward_tcp_data import ProxyLink, ResponseDropper, start_relaying
 from splitbrain.harness.process.event_loop import EventLoop
 
 TCP_SYN_SENT = 2
@@ -35,7 +35,7 @@ SocketAddress = tuple[str, int]
 """An IP address and a port."""
 
 
-def find_connecting_clients() -> dict[SocketAddress, list[SocketAddress]]:
+def list_syn_sent_sockets() -> dict[SocketAddress, list[SocketAddress]]:
     """Returns the local addresses of all TCP sockets in the state SYN_SENT, grouped by the address they connect to."""
     clients_by_server: defaultdict[SocketAddress, list[SocketAddress]] = defaultdict(list)
     # The table tcp6 is needed because some programs, such as the JVM, use IPv6 sockets for IPv4 connections.
@@ -216,7 +216,7 @@ class RelayNetwork:
         relays_with_waiting_clients = [relay for relay in self._relays.values() if relay.update_partition_state()]
         if not relays_with_waiting_clients:
             return
-        clients_by_server = find_connecting_clients()
+        clients_by_server = list_syn_sent_sockets()
         for relay in relays_with_waiting_clients:
             for client_address in clients_by_server.get(relay.listen_address, ()):
                 relay.connect_to_waiting_client(client_address)

@@ -3,7 +3,7 @@
 "use strict";
 ((page) => {
   const { OVERVIEW_HEIGHT, ROW_HEIGHT, RULER_HEIGHT, SECTION_GAP, operationEnd } = page;
-  // The order is that of `COMPLETION_TYPES` in run_records.py. Each type is also the name of a theme colour.
+  // The order is that of `COMPLETION_TYPES` in history_and_fault_records.py. Each type is also the name of a theme colour.
   const COMPLETION_TYPES = ["ok", "fail", "info"];
   const FLAG_WIDTH = 84;
 

@@ -1,4 +1,4 @@
-// Decodes the data that `compress_for_page` in templates.py embeds in a page as base64-encoded gzip.
+// Decodes the data that `compress_for_embedding_in_html` in templates.py embeds in a page as base64-encoded gzip.
 "use strict";
 window.Splitbrain = window.Splitbrain || {};
 ((page) => {

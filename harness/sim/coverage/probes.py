@@ -16,8 +16,8 @@ from splitbrain.harness.sim.coverage.counters import Coverage, CoverageCounter
 from splitbrain.harness.sim.coverage.event_probes import PROBES_BY_EVENT_KIND, count_coverage_of_new_commit
 from splitbrain.harness.sim.coverage.probe_state import TrackedCluster, TrackedNode
 from splitbrain.harness.sim.env.admin_requests import is_leader
-from splitbrain.harness.sim.env.config import Conditions
-from splitbrain.harness.sim.env.fault_context import SimulatedFault
+from splitbrain.harness.sim.env.environment_parameters import Conditions
+from splitbrain.harness.sim.env.fault_injection_primitives import SimulatedFault
 from splitbrain.harness.sim.env.host import SimulatedHost
 from splitbrain.harness.sim.env.network import SimulatedNetwork
 from splitbrain.raftnode.messages import AppendEntries, AppendReply, Arrived, Effect, Event, RequestVote

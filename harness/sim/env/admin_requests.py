@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.sim.env.fault_context import SimulatedFaultContext
+from splitbrain.harness.sim.env.fault_injection_primitives import SimulatedFaultContext
 from splitbrain.harness.sim.env.host import SimulatedHost, wake_event_loop
 from splitbrain.harness.sim.env.pending_requests import PendingClientRequest
 from splitbrain.harness.util.units import MILLISECOND

@@ -1,7 +1,7 @@
 """Simulates clients, which send each operation over the network and retry it just as real clients do.
 
 A client runs next to its home node, and is on that node's side of any partition. Which requests it sends, to which
-nodes and how often is decided in `harness/adapters/builtin/requests.py`, which real clients use too.
+nodes and how often is decided in `harness/adapters/builtin/operation_http_requests.py`, which real clients use too.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from splitbrain.harness.adapters.builtin.requests import StoreSession, parse_response
+from splitbrain.harness.adapters.builtin.operation_http_requests import StoreSession, parse_response
 from splitbrain.harness.cluster import Completion, OperationAttempt, OperationRequest
 from splitbrain.harness.sim.env.host import SimulatedHost
 from splitbrain.harness.sim.env.network import SimulatedNetwork

@@ -5,7 +5,7 @@ Only timers read this clock, because Raft's safety does not depend on clocks.
 
 from __future__ import annotations
 
-from splitbrain.harness.sim.env.config import PPM
+from splitbrain.harness.sim.env.environment_parameters import PPM
 from splitbrain.harness.sim.env.scheduler import SimulationScheduler
 from splitbrain.raftnode.replica import NEVER
 

@@ -18,7 +18,7 @@ from functools import partial
 from typing import Any, NoReturn, ParamSpec, Protocol, TypeVar
 
 from splitbrain.harness.sim.env.clock import SimulatedClock
-from splitbrain.harness.sim.env.config import Conditions
+from splitbrain.harness.sim.env.environment_parameters import Conditions
 from splitbrain.harness.sim.env.file_system import PowerCut
 from splitbrain.harness.sim.env.network import SimulatedLink
 from splitbrain.harness.sim.env.pending_requests import PendingClientRequest, PendingRequestTable

@@ -26,7 +26,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.sim.env.config import NetworkConditions
+from splitbrain.harness.sim.env.environment_parameters import NetworkConditions
 from splitbrain.harness.sim.env.scheduler import SimulationScheduler
 from splitbrain.harness.util.units import MILLISECOND
 

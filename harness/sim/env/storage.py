@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from math import log
 from random import Random
 
-from splitbrain.harness.sim.env.config import Conditions
+from splitbrain.harness.sim.env.environment_parameters import Conditions
 from splitbrain.harness.sim.env.file_system import SimulatedFiles
 from splitbrain.raftnode.build import Build
 from splitbrain.raftnode.messages import (

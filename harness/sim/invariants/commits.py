@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from splitbrain.harness.sim.invariants.root_causes import (
+from splitbrain.harness.sim.invariants.guess_root_causes import (
     COUNTED_EARLIER_TERM,
     REPEATED_REQUEST,
-    explain_missing_quorum,
+    explain_commit_without_quorum,
     explain_wrong_applied_state,
     explain_wrong_commit,
 )
@@ -83,7 +83,7 @@ def _check_commit_quorum(cluster: ClusterShadow, leader: NodeShadow, index: int)
     elif is_quorum(previous_groups, holders):
         cluster.commit_groups = previous_groups
     else:
-        cause = explain_missing_quorum(leader, holders, leader.configuration, previous_configuration)
+        cause = explain_commit_without_quorum(leader, holders, leader.configuration, previous_configuration)
         message = f"commits index {index}, which is on the disk of {', '.join(holders) or 'nobody'} only"
         raise_violation("commit-on-quorum", leader, message, cause)
     for configuration_index, configuration in leader.configurations[1:]:
@@ -94,7 +94,7 @@ def _check_commit_quorum(cluster: ClusterShadow, leader: NodeShadow, index: int)
                     f"commits the configuration at index {configuration_index},"
                     f" which is on the disk of {', '.join(holders) or 'nobody'} only"
                 )
-                cause = explain_missing_quorum(leader, holders, configuration)
+                cause = explain_commit_without_quorum(leader, holders, configuration)
                 raise_violation("commit-on-quorum", leader, message, cause)
 
 
@@ -119,7 +119,7 @@ def check_state_after_applying_entries(cluster: ClusterShadow, node: NodeShadow)
 # --- The leader's view of replication ---
 
 
-def check_leader_progress(cluster: ClusterShadow, leader: NodeShadow, event: Event) -> None:
+def check_leader_match_indexes_and_commit(cluster: ClusterShadow, leader: NodeShadow, event: Event) -> None:
     """Checks the leader's match indexes against the disks, and that it commits as soon as a quorum has an entry."""
     core = leader.core
     may_commit_more = False

@@ -8,7 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from splitbrain.harness.sim.invariants.root_causes import explain_early_acknowledgement, explain_early_vote
+from splitbrain.harness.sim.invariants.guess_root_causes import (
+    explain_ack_sent_before_sync,
+    explain_vote_sent_before_sync,
+)
 from splitbrain.harness.sim.invariants.shadow_state import ClusterShadow, NodeShadow, is_quorum, raise_violation
 from splitbrain.raftnode.messages import AppendReply, InstallReply, Persist, RequestVote, Send, TimeoutNow, VoteReply
 from splitbrain.raftnode.replica import LEADER
@@ -123,7 +126,7 @@ def _check_vote_is_durable(node: NodeShadow, term: int, candidate: str) -> None:
         node.durable_votes[term] = candidate
     elif durable_vote != candidate:
         message = f"votes for {candidate} in term {term}, but the vote is not on its disk"
-        raise_violation("promise-kept", node, message, explain_early_vote(node))
+        raise_violation("promise-kept", node, message, explain_vote_sent_before_sync(node))
     node.sent_vote_term = term
     node.sent_vote_for = candidate
 
@@ -133,7 +136,7 @@ def _check_acknowledgement(cluster: ClusterShadow, node: NodeShadow, leader_id: 
     stored = node.disk_digests
     if match >= len(stored):
         message = f"acknowledges index {match}; its disk ends at {len(stored) - 1}"
-        raise_violation("promise-kept", node, message, explain_early_acknowledgement(node, match))
+        raise_violation("promise-kept", node, message, explain_ack_sent_before_sync(node, match))
     leader = cluster.nodes.get(leader_id)
     if leader is not None and leader.up and leader.term == term and leader.role == LEADER:
         leader_digests = leader.digests

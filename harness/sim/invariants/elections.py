@@ -8,11 +8,11 @@
 
 from __future__ import annotations
 
-from splitbrain.harness.sim.invariants.root_causes import (
+from splitbrain.harness.sim.invariants.guess_root_causes import (
     IGNORED_HIGHER_TERM,
+    explain_accepted_old_term_message,
+    explain_election_without_majority,
     explain_leader_missing_commits,
-    explain_missing_votes,
-    explain_obeyed_stale_message,
 )
 from splitbrain.harness.sim.invariants.shadow_state import (
     UNKNOWN_CAUSE,
@@ -81,7 +81,7 @@ def check_message_terms(node: NodeShadow, event: Arrived, effects: list[Effect])
             _check_higher_term_adopted(node, message)
     if all_are_stale and not event.requests and _has_changed_state(node):
         text = f"is in term {previous_term}, and obeys messages of an earlier one"
-        raise_violation("terms-rule", node, text, explain_obeyed_stale_message(event, previous_term))
+        raise_violation("terms-rule", node, text, explain_accepted_old_term_message(event, previous_term))
     for effect in effects:
         if type(effect) is not Send:
             continue
@@ -89,7 +89,7 @@ def check_message_terms(node: NodeShadow, event: Arrived, effects: list[Effect])
             _check_leader_stickiness(node, event, effect.to, effect.message)
         if effect.message.term < previous_term:
             text = f"sends a message of term {effect.message.term} to {effect.to} while in term {previous_term}"
-            raise_violation("terms-rule", node, text, explain_obeyed_stale_message(event, previous_term))
+            raise_violation("terms-rule", node, text, explain_accepted_old_term_message(event, previous_term))
 
 
 def _has_changed_state(node: NodeShadow) -> bool:
@@ -264,7 +264,7 @@ def _check_pre_vote_quorum(candidate: NodeShadow) -> None:
     voters = [candidate.id, *(voter for voter, grant in candidate.pre_vote_grants.items() if grant == current_grant)]
     groups = voter_groups(candidate.configuration_before_step[1])
     if not is_quorum(groups, voters):
-        cause = explain_missing_votes(candidate, groups, voters, candidate.pre_vote_grants)
+        cause = explain_election_without_majority(candidate, groups, voters, candidate.pre_vote_grants)
         text = f"starts an election in term {core.term} after {len(voters)} pre-votes of its last round"
         raise_violation("prevote-quorum", candidate, text, cause)
 
@@ -302,7 +302,7 @@ def _check_new_leader(cluster: ClusterShadow, leader: NodeShadow) -> None:
             f"leads term {term} of {group_sizes} nodes, but {len(received_votes)} votes reached it"
             f" ({', '.join(received_votes)}), {len(durable_votes)} are durable"
         )
-        cause = explain_missing_votes(leader, groups, received_votes, leader.vote_grants)
+        cause = explain_election_without_majority(leader, groups, received_votes, leader.vote_grants)
         raise_violation("vote-quorum", leader, text, cause)
 
     index = cluster.commit
@@ -313,7 +313,7 @@ def _check_new_leader(cluster: ClusterShadow, leader: NodeShadow) -> None:
         raise_violation("leader-completeness", leader, text, explain_leader_missing_commits(leader, index))
 
 
-def check_followed_leader(cluster: ClusterShadow, node: NodeShadow) -> None:
+def check_follower_has_elected_leader(cluster: ClusterShadow, node: NodeShadow) -> None:
     """Checks that the leader that a node has started to follow was elected in the node's term."""
     core = node.core
     node.leader = core.leader

@@ -58,11 +58,11 @@ from collections.abc import Sequence
 
 from splitbrain.harness.sim.env.host import StepObserver
 from splitbrain.harness.sim.invariants import (
-    client_responses,
+    client_response_checks,
     commits,
     durability,
     elections,
-    log_changes,
+    log_change_checks,
     whole_cluster_checks,
 )
 from splitbrain.harness.sim.invariants.shadow_state import (
@@ -117,17 +117,17 @@ class InvariantChecker(StepObserver):
                         elections.check_message_terms(node, event, effects)
                         break
             if event.requests:
-                client_responses.record_arrived_requests(self.shadow, node, event)
+                client_response_checks.record_arrived_requests(self.shadow, node, event)
         elif type(event) is Persisted:
             if event.number > node.durable_persist:
                 text = f"is told that persist {event.number} is durable; its disk has {node.durable_persist}"
                 raise_violation("release-order", node, text)
         elif type(event) is Forgotten:
-            client_responses.forget_abandoned_requests(node, event)
+            client_response_checks.forget_abandoned_requests(node, event)
         elif type(event) is SnapshotReady:
-            log_changes.check_durable_snapshot(self.shadow, node, event)
+            log_change_checks.check_durable_snapshot(self.shadow, node, event)
         if node.parked_tokens:
-            client_responses.record_commands_appended_after_transfer(node)
+            client_response_checks.record_commands_appended_after_transfer(node)
         # Most steps change none of these values, so one tuple comparison lets them skip all further checks.
         digest = node.core_digests[-1]
         summary = (core.term, core.vote, core.role, core.leader, core.issued, core.commit, core.applied, digest)
@@ -135,11 +135,11 @@ class InvariantChecker(StepObserver):
             self._check_state_change(node, event, effects)
             node.state_summary = summary
         if core.configuration is not node.configurations[-1][1]:
-            log_changes.check_configuration_in_use(node)
+            log_change_checks.check_node_uses_latest_configuration(node)
         if core.role == LEADER:
             if was_leader and node.persist_issued_ns:
                 commits.check_leader_disk_timeout(node)
-            commits.check_leader_progress(self.shadow, node, event)
+            commits.check_leader_match_indexes_and_commit(self.shadow, node, event)
         node.configuration_before_step = node.configurations[-1]
 
     def _check_state_change(self, node: NodeShadow, event: Event, effects: list[Effect]) -> None:
@@ -148,9 +148,9 @@ class InvariantChecker(StepObserver):
         # A leader that commits its own removal steps down in the same step (thesis 4.2.2), but commits as a leader.
         as_leader = core.role == LEADER or (node.role == LEADER and node.term == core.term)
         if core.issued != node.issued_persist:
-            log_changes.check_requested_log_write(cluster, node, effects)
+            log_change_checks.check_requested_log_write(cluster, node, effects)
         elif node.core_digests[-1] != node.last_digest:
-            raise_violation("form", node, log_changes.UNPERSISTED_CHANGE_MESSAGE)
+            raise_violation("form", node, log_change_checks.UNPERSISTED_CHANGE_MESSAGE)
         if core.term != node.term or core.role != node.role or core.vote != node.vote:
             self._check_election_state_change(node, event)
         if core.commit != node.commit:
@@ -166,7 +166,7 @@ class InvariantChecker(StepObserver):
             text = f"leads term {core.term}, follows {core.leader!r}, voted for {core.vote!r}"
             raise_violation("leader-is-itself", node, text)
         if core.leader != node.leader:
-            elections.check_followed_leader(cluster, node)
+            elections.check_follower_has_elected_leader(cluster, node)
         self.change_count += 1
         if self.change_count >= self._next_full_check:
             self.run_full_check()
@@ -190,7 +190,7 @@ class InvariantChecker(StepObserver):
                 text = f"sends a message that depends on persist {effect.after}; its disk has {node.durable_persist}"
                 raise_violation("release-order", node, text)
             if type(effect) is Reply:
-                client_responses.check_client_response(self.shadow, node, effect)
+                client_response_checks.check_client_response(self.shadow, node, effect)
             elif type(effect.message) is not AppendEntries or effect.message.term != node.highest_sent_term:
                 durability.check_sent_message(self.shadow, node, effect)
 
@@ -214,7 +214,7 @@ class InvariantChecker(StepObserver):
         _reset_shadow_after_start(self.shadow, node, host)
         _check_core_matches_disk(node, recovered)
         if recovered.loaded is not None:
-            log_changes.check_restored_state(self.shadow, node)
+            log_change_checks.check_restored_state(self.shadow, node)
         durability.check_commits_survived_restart(self.shadow, node)
 
     def on_disk_replaced(self, host: ObservedHost) -> None:
@@ -254,12 +254,12 @@ def _reset_shadow_after_start(cluster: ClusterShadow, node: NodeShadow, host: Ob
     node.configurations = [node.initial_configuration]
     node.record_configurations(1, node.disk_entries)
     node.configuration_before_step = node.configurations[-1]
-    log_changes.check_configuration_in_use(node)
+    log_change_checks.check_node_uses_latest_configuration(node)
     node.snapshot_index = core.snapshot.last.index if core.snapshot is not None else 0
     durability.record_durable_vote(node, core.term, core.vote)
     if log.last_term > core.term:
         raise_violation("form", node, f"has an entry of term {log.last_term} in term {core.term}")
-    log_changes.check_new_entries(cluster, node, log.base + 1)
+    log_change_checks.check_new_entries(cluster, node, log.base + 1)
 
 
 def _check_core_matches_disk(node: NodeShadow, recovered: Recovered) -> None:

@@ -14,7 +14,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from splitbrain.checker.formats.convert import Conversion, convert, format_for_filename
+from splitbrain.checker.formats.convert import Conversion, convert, infer_format_from_filename
 from splitbrain.checker.formats.history_loader import FORMATS, load, load_from_bytes
 from splitbrain.checker.history import History, HistoryError, Op
 from tests.support.checker.random_histories import list_history
@@ -358,9 +358,9 @@ def test_json_formats_reject_values_that_json_would_change(value: str, label: st
 
 
 def test_target_format_is_chosen_by_suffix() -> None:
-    assert {file_format.suffix: format_for_filename(f"x{file_format.suffix}") for file_format in FORMATS.values()} == {
-        file_format.suffix: name for name, file_format in FORMATS.items()
-    }
+    assert {
+        file_format.suffix: infer_format_from_filename(f"x{file_format.suffix}") for file_format in FORMATS.values()
+    } == {file_format.suffix: name for name, file_format in FORMATS.items()}
 
 
 def test_touching_intervals_survive_conversion() -> None:

@@ -13,11 +13,11 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from splitbrain.checker.formats import byte_source, jepsen, jsonl
-from splitbrain.checker.formats.byte_source import Source
+from splitbrain.checker.formats import input_byte_reader, jepsen, jsonl
 from splitbrain.checker.formats.edn import to_edn
 from splitbrain.checker.formats.fast_reader import FastPathError
-from splitbrain.checker.formats.history_loader import FORMATS, load, read_with_general_reader
+from splitbrain.checker.formats.history_loader import FORMATS, load, read_history_slow_path
+from splitbrain.checker.formats.input_byte_reader import Source
 from splitbrain.checker.formats.tabular.timestamps import scale_to_nanoseconds
 from splitbrain.checker.history import HistoryError, Op
 
@@ -118,7 +118,7 @@ def floats_to_ints(value: Any) -> Any:
 def run_general_reader(text: str, name: str) -> tuple[list[str], str | None]:
     """Returns the general reader's operations and its error message, if any."""
     try:
-        history = read_with_general_reader(Source(text.encode()), FORMATS[name])
+        history = read_history_slow_path(Source(text.encode()), FORMATS[name])
     except HistoryError as error:
         return [], str(error)
     return [normalized_repr(op) for op in history], None
@@ -187,7 +187,7 @@ def ordinary_events(count: int) -> list[dict[str, Any]]:
 @pytest.mark.parametrize("name,format_event", [("jsonl", json.dumps), ("edn", edn_line)])
 def test_fast_reader_accepts_ordinary_histories(name: str, format_event: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without this test, the tests above would also pass for a fast reader that always falls back."""
-    monkeypatch.setattr(byte_source, "BLOCK_BYTES", 100)  # Makes lines and operations span several blocks.
+    monkeypatch.setattr(input_byte_reader, "BLOCK_BYTES", 100)  # Makes lines and operations span several blocks.
     events = ordinary_events(50)
     assert compare_readers("\n".join(map(format_event, events)) + "\n", name)
     assert compare_readers("\ufeff" + "\n".join(map(format_event, events)), name)
@@ -211,7 +211,7 @@ def test_fast_reader_accepts_ordinary_histories(name: str, format_event: Any, mo
         for event_type, value in (("invoke", None), ("ok", n))
     ]
     assert compare_readers("\n".join(map(format_event, keyed)), name)
-    history = read_with_general_reader(Source("\n".join(map(format_event, keyed)).encode()), FORMATS[name])
+    history = read_history_slow_path(Source("\n".join(map(format_event, keyed)).encode()), FORMATS[name])
     assert [op.key for op in history] == list(range(9))
 
 
@@ -258,7 +258,7 @@ def test_peak_memory_does_not_grow_with_the_file_size(
     format_event: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Only the history's columns should stay in memory. Here the text is twenty times as large as those."""
-    monkeypatch.setattr(byte_source, "BLOCK_BYTES", 1 << 16)
+    monkeypatch.setattr(input_byte_reader, "BLOCK_BYTES", 1 << 16)
     path = tmp_path / "history"
     path.write_text("".join(format_event({**event, "note": "x" * 2000}) + "\n" for event in ordinary_events(2000)))
     tracemalloc.start()

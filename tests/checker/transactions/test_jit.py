@@ -59,6 +59,6 @@ def test_each_kernel_is_compiled_for_one_signature_only() -> None:
     compiled_kernels: list[Any] = [
         jit_compile_with_callees(function)
         for function in functions
-        if function is not numba_kernels.advance_path_automaton
+        if function is not numba_kernels.track_rw_edges_on_path
     ]
     assert [len(kernel.signatures) for kernel in compiled_kernels] == [1] * len(compiled_kernels)

@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.adapter_check.run_checks import STEPS, run_adapter_check
+from splitbrain.harness.adapter_check.run_conformance_checks import STEPS, run_adapter_check
 from splitbrain.harness.adapters.catalog import prepare_adapter
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.failures.replay_source import load_replay_source
+from splitbrain.harness.failures.replay_scenario_loader import load_replay_source
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner.run import run_plan, run_scenario
 from splitbrain.harness.util.progress import SilentProgress

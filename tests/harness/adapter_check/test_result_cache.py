@@ -10,7 +10,7 @@ import pytest
 
 from splitbrain.harness.adapter_check import result_cache
 from splitbrain.harness.adapter_check.findings import AdapterFinding
-from splitbrain.harness.adapter_check.run_checks import AdapterCheckResult
+from splitbrain.harness.adapter_check.run_conformance_checks import AdapterCheckResult
 from splitbrain.harness.adapters.catalog import PreparedAdapter, prepare_adapter
 
 ADAPTER = """

@@ -28,7 +28,7 @@ from splitbrain.harness.adapters.api import (
     http_request,
     record_connect_event,
 )
-from splitbrain.harness.adapters.client_daemon import OperationDone
+from splitbrain.harness.adapters.client_process_main import OperationDone
 from splitbrain.harness.adapters.client_threads import (
     FIRST_BACKOFF_SECONDS,
     AdapterClient,

@@ -9,7 +9,7 @@ from contextlib import closing, contextmanager
 
 import pytest
 
-from splitbrain.harness.adapters.http_connection import PLAIN_HEAD, HttpConnection, ensure_parsed_headers
+from splitbrain.harness.adapters.http_connection import PLAIN_HEAD, HttpConnection, parse_headers_if_raw
 
 TIMEOUT_SECONDS = 20
 OK = b"HTTP/1.1 200 OK\r\n"
@@ -75,7 +75,7 @@ def exchange_with_http_client(address, *request):
 def exchange_with_http_connection(address, *request):
     with closing(HttpConnection(*address, TIMEOUT_SECONDS)) as connection:
         response = connection.exchange(*request, TIMEOUT_SECONDS)
-        return response.status, ensure_parsed_headers(response.headers).items(), response.content, response.will_close
+        return response.status, parse_headers_if_raw(response.headers).items(), response.content, response.will_close
 
 
 def assert_same_behaviour(response, *request):

@@ -7,7 +7,7 @@ import pytest
 
 from splitbrain.harness.adapters.catalog import find_adapter
 from splitbrain.harness.adapters.loader import AdapterChoice, load_and_prepare
-from splitbrain.harness.adapters.randomized_settings import choose_setting_values
+from splitbrain.harness.adapters.randomized_settings import choose_random_setting_values
 from splitbrain.harness.config.adapt_plan_to_store import fit_plan_to_adapter
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_validation import validate_plan
@@ -55,7 +55,7 @@ def load(tmp_path):
 
 def test_consecutive_seeds_cover_all_values_evenly_and_in_all_combinations():
     varied = {"a": (1, 2, 3), "b": ("x", "y", "z")}
-    choices = [choose_setting_values(varied, seed) for seed in range(1, 61)]
+    choices = [choose_random_setting_values(varied, seed) for seed in range(1, 61)]
     for start in range(0, 60, 3):
         assert set(Counter(option for choice in choices[start : start + 3] for option in choice).values()) == {1}
     assert len(set(choices)) == 9

@@ -8,15 +8,15 @@ from itertools import combinations
 
 import pytest
 
-from splitbrain.harness.adapters.builtin.builds import PROJECT_ROOT
+from splitbrain.harness.adapters.builtin.resolve_node_builds import PROJECT_ROOT
 from splitbrain.harness.analysis.failure_signature import signature_matches, violation_signatures
 from splitbrain.harness.analysis.findings import Failure, Finding, extract_failures
 from splitbrain.harness.analysis.legacy_results import (
     load_stored_findings,
-    parse_legacy_reasons,
+    parse_legacy_failure_messages,
     upgrade_signature,
 )
-from splitbrain.harness.sim.invariants.root_causes import STATE_PART_DESCRIPTIONS
+from splitbrain.harness.sim.invariants.guess_root_causes import STATE_PART_DESCRIPTIONS
 
 STALE_READ_REASON = (
     "safety: register is not linearizable: Read by process 4 of key r3 returned 1 at 2.4 s, a stale read: only 2 was"
@@ -160,7 +160,7 @@ NEWER_CAUSES: set[str] = set()
 def test_old_reason_and_old_signature_convert_to_the_same_signature(
     reason: str, old_signature: str, signature: str
 ) -> None:
-    assert violation_signatures(parse_legacy_reasons([reason])) == (signature,)
+    assert violation_signatures(parse_legacy_failure_messages([reason])) == (signature,)
     assert upgrade_signature(old_signature) == signature
     assert upgrade_signature(signature) == signature
     assert signature_matches(upgrade_signature(old_signature), signature)
@@ -181,7 +181,7 @@ def test_upgraded_signature_keeps_the_name_of_its_store() -> None:
 def test_upgraded_signature_keeps_its_cause(signature: str, old_signature: str) -> None:
     """Otherwise the known failure would match every violation of its rule, and hide new bugs."""
     assert upgrade_signature(old_signature) == signature
-    assert violation_signatures(parse_legacy_reasons([f"safety: {old_signature}"])) == (signature,)
+    assert violation_signatures(parse_legacy_failure_messages([f"safety: {old_signature}"])) == (signature,)
 
 
 def test_every_current_cause_has_a_legacy_phrase() -> None:
@@ -210,7 +210,9 @@ def test_every_current_cause_has_a_legacy_phrase() -> None:
 
 def test_old_signature_without_a_cause_covers_its_whole_rule() -> None:
     assert upgrade_signature("recovery: a node refuses what crashes have left on its disk\u2026") == "recovery"
-    assert violation_signatures(parse_legacy_reasons([f"safety: {POWER_CUT_MESSAGE}"])) == ("recovery/unsynced-writes",)
+    assert violation_signatures(parse_legacy_failure_messages([f"safety: {POWER_CUT_MESSAGE}"])) == (
+        "recovery/unsynced-writes",
+    )
     for old_signature in (
         "commit-on-quorum: a node commits index \u2026 which is on the disk of \u2026 only",
         "same-state: a node has applied up to \u2026 and differs from a right machine",
@@ -250,7 +252,7 @@ def test_assertion_signature_does_not_depend_on_the_values_in_its_message(messag
     known = upgrade_signature(f"a node ended by itself: assertion failed: {old_signature}")
     assert known == f"assertion/{old_signature}".replace("\u2026", "#")
     assert violation_signatures(
-        parse_legacy_reasons([f"safety: n4 died (exit 70); its last lines: a / assertion failed: {message}"])
+        parse_legacy_failure_messages([f"safety: n4 died (exit 70); its last lines: a / assertion failed: {message}"])
     ) == (known,)
     assert violation_signatures([Finding("violation", "assertion", re.sub(r"\d+", "#", message))]) == (known,)
 
@@ -272,7 +274,7 @@ def test_assertion_signature_does_not_depend_on_the_values_in_its_message(messag
     ],
 )
 def test_old_reason_converts_to_a_failure_with_check_and_kind(reason: str, failure: Failure | None) -> None:
-    assert next(iter(extract_failures(parse_legacy_reasons([reason]))), None) == failure
+    assert next(iter(extract_failures(parse_legacy_failure_messages([reason]))), None) == failure
 
 
 def test_old_interrupted_run_gets_an_interrupted_finding() -> None:

@@ -9,14 +9,14 @@ from splitbrain.harness.analysis.analyze import analyze_run
 from splitbrain.harness.analysis.error_signature import error_signature
 from splitbrain.harness.analysis.failure_signature import violation_signatures
 from splitbrain.harness.analysis.node_exits import record_exit
-from splitbrain.harness.analysis.node_logs import capture_node_logs
 from splitbrain.harness.analysis.run_log import create_run_log
-from splitbrain.harness.campaigns.known_failures import KnownFailure, lookup_known_status
+from splitbrain.harness.analysis.scan_node_logs import record_node_log_positions
+from splitbrain.harness.campaigns.known_failures import KnownFailure, lookup_failure_triage_status
 from splitbrain.harness.cluster import Fault, FaultProgress, NodeEvent
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
-from splitbrain.harness.nodes.log_timestamps import LOG_TIMES_FILE
-from splitbrain.harness.nodes.node_output import NodeOutput
+from splitbrain.harness.nodes.extract_node_errors import NodeOutput
+from splitbrain.harness.nodes.timestamp_log_lines import LOG_TIMES_FILE
 from splitbrain.harness.reports.format_findings import format_finding_for_terminal, format_reason
 from splitbrain.harness.util.units import SECOND
 
@@ -62,7 +62,7 @@ class ScriptedRun:
 
     def analyze_findings(self, **declared):
         capabilities = SimpleNamespace(**{"log_errors": (), "log_ignore": (), "fails_fast": False, **declared})
-        capture_node_logs(self.log, self.outputs, capabilities, START_NS + 60 * SECOND)
+        record_node_log_positions(self.log, self.outputs, capabilities, START_NS + 60 * SECOND)
         self.write_output("n3", 61, NIL)  # This panic happens during the shutdown, and must be ignored.
         return [finding for finding in analyze_run(self.log).findings if finding.check != "requirement"]
 
@@ -212,8 +212,10 @@ def test_failed_starts_are_grouped_by_their_error_and_old_known_failures_match(r
     signatures = violation_signatures(findings)
     assert signatures == ("exit/FATAL cannot open # (index #)", "exit/signal 11")
     first, second = (f"etcd: {signature}" for signature in signatures)
-    assert lookup_known_status([KnownFailure("etcd: exit")], first, "etcd") == "known"
-    assert [lookup_known_status([KnownFailure(first)], signature, "etcd") for signature in (first, second)] == [
+    assert lookup_failure_triage_status([KnownFailure("etcd: exit")], first, "etcd") == "known"
+    assert [
+        lookup_failure_triage_status([KnownFailure(first)], signature, "etcd") for signature in (first, second)
+    ] == [
         "known",
         None,
     ]

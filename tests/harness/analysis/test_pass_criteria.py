@@ -11,8 +11,8 @@ import pytest
 from splitbrain.checker import Verdict
 from splitbrain.harness.analysis import analyze
 from splitbrain.harness.analysis.client_errors import FailedOperation
-from splitbrain.harness.analysis.findings import OUTCOMES, Finding, broken_guarantees, worst_outcome
-from splitbrain.harness.analysis.pass_criteria import criteria_needing_longer_run, evaluate_pass_criteria
+from splitbrain.harness.analysis.findings import OUTCOMES, Finding, label_broken_guarantees, worst_outcome
+from splitbrain.harness.analysis.pass_criteria import evaluate_pass_criteria, find_criteria_needing_longer_run
 from splitbrain.harness.analysis.plan_warnings import plan_warnings
 from splitbrain.harness.analysis.raft.invariants import RaftCheck
 from splitbrain.harness.analysis.run_log import RunLog, has_live_leader, is_membership_restored
@@ -248,15 +248,15 @@ def test_reads_must_succeed_during_partitions() -> None:
 
 
 def test_attainable_criteria_name_the_fault_type_that_they_need() -> None:
-    assert criteria_needing_longer_run(make_passing_log()) == {}
+    assert find_criteria_needing_longer_run(make_passing_log()) == {}
     log = make_passing_log()
     log.elections = log.elections[:1]
-    assert [(criterion.name, family) for criterion, family in criteria_needing_longer_run(log).items()] == [
+    assert [(criterion.name, family) for criterion, family in find_criteria_needing_longer_run(log).items()] == [
         ("elections after kills of the leader", "kill"),
         ("leaders replaced while they slept or were cut off", "partition"),
     ]
     log.fault_types = ("partition", "kill", "pause")
-    assert list(criteria_needing_longer_run(log).values()) == ["pause", "kill", "partition"]
+    assert list(find_criteria_needing_longer_run(log).values()) == ["pause", "kill", "partition"]
     partitions = [(fault.at, fault.until) for fault in log.schedule if fault.family == "partition"]
     log = make_passing_log()
     log.completions = [
@@ -264,20 +264,20 @@ def test_attainable_criteria_name_the_fault_type_that_they_need() -> None:
         for completion in log.completions
         if not any(start_ns < completion[0] <= end_ns for start_ns, end_ns in partitions)
     ]
-    assert list(criteria_needing_longer_run(log).values()) == ["partition"]
+    assert list(find_criteria_needing_longer_run(log).values()) == ["partition"]
 
 
 def test_no_criteria_are_attainable_if_the_run_cannot_pass() -> None:
     """More faults cannot make up for a fault without effect, nor for a baseline with too few operations."""
     log = make_passing_log()
     log.elections = log.elections[:1]
-    assert criteria_needing_longer_run(log)
+    assert find_criteria_needing_longer_run(log)
     log.fault_steps.append(FaultProgress(log.schedule[0].id, "not-bitten", 5 * SECOND))
-    assert criteria_needing_longer_run(log) == {}
+    assert find_criteria_needing_longer_run(log) == {}
     log = make_passing_log()
     log.elections = log.elections[:1]
     log.completions = [completion for completion in log.completions if completion[0] > log.baseline_end_ns]
-    assert criteria_needing_longer_run(log) == {}
+    assert find_criteria_needing_longer_run(log) == {}
 
 
 def test_latest_leader_is_live_until_it_is_killed() -> None:
@@ -482,7 +482,7 @@ def test_eventually_consistent_workload_is_not_called_linearizable() -> None:
     lacking = Verdict(verdict="invalid", explanation="it lacks 7")
     findings = analyze._collect_findings(log, RaftCheck(), [], {"g-set": lacking})
     assert format_reasons(findings)[0] == "safety: g-set is not eventually consistent: it lacks 7"
-    assert broken_guarantees(findings) == {"not eventually consistent"}
+    assert label_broken_guarantees(findings) == {"not eventually consistent"}
     assert format_reasons(analyze._collect_findings(log, RaftCheck(), [], {}))[0].startswith("eventually consistent; ")
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from splitbrain.harness.adapters import skeleton
 from splitbrain.harness.analysis.failure_signature import violation_signatures
-from splitbrain.harness.analysis.replica_comparison import ReplicaComparison, comparable_nodes
+from splitbrain.harness.analysis.replica_comparison import ReplicaComparison, select_nodes_to_compare
 from splitbrain.harness.analysis.run_log import create_run_log
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
@@ -75,11 +75,11 @@ def test_excused_nodes_are_not_compared():
     log = create_run_log(Plan(nodes=5), (Fault("rot-1", "rot", "rot", ("n1",), {}, 0, 1),))
     log.fault_steps.append(FaultProgress("rot-1", "installed", 0, {"nodes": ["n1"]}))
     log.refused_starts, log.unresponsive_nodes = ["n2"], [("register", "n3")]
-    assert comparable_nodes(log, unhealed=()) == ["n4", "n5"]
-    assert comparable_nodes(log, unhealed={"n1"}) == []
+    assert select_nodes_to_compare(log, unhealed=()) == ["n4", "n5"]
+    assert select_nodes_to_compare(log, unhealed={"n1"}) == []
     log.schedule += (Fault("members-1", "members", "members", ("n4",), {}, 0, 1),)
     log.fault_steps.append(FaultProgress("members-1", "installed", 0, {"nodes": ["n4"]}))
-    assert comparable_nodes(log, unhealed=()) == []
+    assert select_nodes_to_compare(log, unhealed=()) == []
 
 
 # Only the leader serves clients, so the history cannot reveal a follower with wrong data.

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from splitbrain.harness.adapters.builtin.requests import OPERATIONS
+from splitbrain.harness.adapters.builtin.operation_http_requests import OPERATIONS
 from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.campaigns import seed_search
 from splitbrain.harness.config.plan import Plan

@@ -12,7 +12,7 @@ import pytest
 from splitbrain.checker import Verdict
 from splitbrain.harness.analysis import analyze, consistency
 from splitbrain.harness.analysis.failure_signature import violation_signatures
-from splitbrain.harness.analysis.findings import Finding, broken_guarantees, extract_failures
+from splitbrain.harness.analysis.findings import Finding, extract_failures, label_broken_guarantees
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.reports import format_findings
@@ -65,7 +65,7 @@ def reverse_all_messages(monkeypatch: pytest.MonkeyPatch) -> Callable[[], None]:
 
 
 def identify_failures(findings: list[Finding]) -> tuple[Any, ...]:
-    return violation_signatures(findings), extract_failures(findings), broken_guarantees(findings)
+    return violation_signatures(findings), extract_failures(findings), label_broken_guarantees(findings)
 
 
 @pytest.mark.parametrize("bug", ["quorum-half", "no-dedup", "read-without-quorum", "follower-read-no-wait"])

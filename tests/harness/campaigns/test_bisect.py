@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from splitbrain.harness.campaigns.bisect import BisectResult, bisect_commits
-from splitbrain.harness.campaigns.jobs import make_empty_result
+from splitbrain.harness.campaigns.jobs import make_result_for_unstarted_run
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.failures.replay import ReplayStatistics
@@ -33,7 +33,7 @@ def bisect_with_random_failures(
             raise ClusterError("it does not start")
         commit_rate = rate * late_rate_factor if index >= 25 else rate
         failures = sum(rng.random() < commit_rate for _ in range(times)) if index >= first_bad else 0
-        runs = [make_empty_result(Plan(), "fine", Outcome.PASS)]
+        runs = [make_result_for_unstarted_run(Plan(), "fine", Outcome.PASS)]
         interval = wilson_interval(failures, times)
         return ReplayStatistics("sim", None, times, failures, 0, times - failures, 0, interval, {}, (), (), runs)
 
@@ -92,7 +92,7 @@ def test_single_run_without_a_result_does_not_make_a_commit_untestable() -> None
         finished = int(next(run_numbers) % 3 > 0)
         failures = int(finished and commit != "good" and int(commit) >= 12)
         passes, interval = finished - failures, wilson_interval(failures, times)
-        runs = [make_empty_result(Plan(), "too busy")]
+        runs = [make_result_for_unstarted_run(Plan(), "too busy")]
         return ReplayStatistics("local", None, times, failures, 0, passes, 1 - finished, interval, {}, (), (), runs)
 
     result = bisect_commits("good", COMMITS, "local", replay_with_every_third_run_lost, 0.01, SilentProgress())

@@ -12,13 +12,13 @@ from msgspec.structs import replace
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.campaigns import campaign as campaign_module
 from splitbrain.harness.campaigns.campaign import run_campaign
-from splitbrain.harness.campaigns.compare import run as compare_module
+from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
+from splitbrain.harness.campaigns.compare import run_both_builds as compare_module
 from splitbrain.harness.campaigns.compare.metrics import METRICS, RunMetrics
-from splitbrain.harness.campaigns.compare.run import compare_builds
+from splitbrain.harness.campaigns.compare.run_both_builds import compare_builds
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.journal import read_journal
 from splitbrain.harness.campaigns.known_failures import KnownFailure, write_known_failures
-from splitbrain.harness.campaigns.report import CampaignReport
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner import cluster_lifecycle
@@ -146,7 +146,7 @@ def run_campaign_with_comparison(
         latency = (1.01, 0.99)[record.seed % 2] * slowdown if record.build == "current" else 1.0
         return RunMetrics(record, {**{metric.key: 1.0 for metric in METRICS}, "p50": latency})
 
-    monkeypatch.setattr(compare_module, "measure_run", make_fake_metrics)
+    monkeypatch.setattr(compare_module, "compute_run_performance_metrics", make_fake_metrics)
     monkeypatch.setattr(campaign_module, "compare_builds", partial(compare_builds, runner=comparison_runner))
     matrix = Matrix(seeds=(1,), faults=("none",), against="bug:no-dedup", limit="p50=20%")
     return run_fake_campaign(out, FakeRunner(), Campaign("x", (matrix,)))

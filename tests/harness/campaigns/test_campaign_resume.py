@@ -10,11 +10,11 @@ from msgspec.structs import replace
 
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.campaigns import campaign as campaign_module
+from splitbrain.harness.campaigns.campaign_outcome import CampaignReport
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
 from splitbrain.harness.campaigns.journal import read_journal
-from splitbrain.harness.campaigns.report import CampaignReport
-from splitbrain.harness.campaigns.run_recovery import recover_unjournaled_runs
+from splitbrain.harness.campaigns.run_recovery import recover_runs_missing_from_journal
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Check, Outcome
@@ -140,7 +140,7 @@ def test_recovered_violation_has_the_role_of_the_node_in_its_signature(tmp_path:
     for name, lines in lines_by_file.items():
         (folder / name).write_bytes(b"".join(msgspec.json.encode(line) + b"\n" for line in lines))
 
-    (result,) = recover_unjournaled_runs(tmp_path, cells, SilentProgress())
+    (result,) = recover_runs_missing_from_journal(tmp_path, cells, SilentProgress())
     assert result.rows[0].signatures == (f"stale-read/{role}",)
     assert Check.PASS_CRITERION not in {finding.check for finding in result.record.findings}
 
@@ -184,7 +184,7 @@ def test_campaign_starts_over_if_its_matrix_or_code_has_changed(
     elif change == "build":
         monkeypatch.setattr(campaign_module, "compute_store_digest", lambda *_: "0123456789ab")
     elif change == "harness":
-        monkeypatch.setattr(campaign_module, "source_digest", lambda *_: "0123456789ab")
+        monkeypatch.setattr(campaign_module, "hash_source_files", lambda *_: "0123456789ab")
     runner = FakeRunner()
     report = run_fake_campaign(tmp_path, runner, campaign, fresh=change == "fresh")
     assert len(runner.runs) == report.metadata.planned_jobs

@@ -9,12 +9,16 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.findings import Finding
-from splitbrain.harness.campaigns import report as report_module
-from splitbrain.harness.campaigns.aggregate import cluster_failures_by_cause
+from splitbrain.harness.campaigns import campaign_outcome as report_module
+from splitbrain.harness.campaigns.aggregate_results import cluster_failures_by_cause
+from splitbrain.harness.campaigns.campaign_outcome import (
+    CampaignReport,
+    find_disappeared_failures,
+    summarize_failure_groups,
+)
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.failure_groups import GroupStatus, read_campaign_summary
 from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus, write_known_failures
-from splitbrain.harness.campaigns.report import CampaignReport, find_disappeared_failures, summarize_groups
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.format_findings import format_reason
 from tests.support.harness.fake_campaign import (
@@ -39,31 +43,33 @@ def test_failures_that_turn_into_one_another_get_the_same_cause() -> None:
 def test_failure_on_restarted_nodes_joins_the_same_failure_on_any_node(tmp_path: Path) -> None:
     """In a store without leaders, all wrong responses of a run can come from restarted nodes by chance."""
     any_node, restarted = replace(STALE_FOLLOWER_READ, part=""), replace(STALE_FOLLOWER_READ, part="restarted")
-    (group,) = summarize_groups(run_campaign_with_findings(tmp_path, [any_node], [restarted], [any_node, restarted]))
+    (group,) = summarize_failure_groups(
+        run_campaign_with_findings(tmp_path, [any_node], [restarted], [any_node, restarted])
+    )
     assert (group.signature, group.other_signatures, group.rate.value) == ("stale-read", ["stale-read/restarted"], 1.0)
 
 
 def test_failure_on_a_node_of_unknown_role_does_not_merge_those_of_leader_and_follower(tmp_path: Path) -> None:
     """A healthy leader that returns old values has a different bug than a follower that lags behind."""
     findings_per_run = [[replace(STALE_FOLLOWER_READ, part=role)] for role in ("", "leader", "follower")]
-    groups = summarize_groups(run_campaign_with_findings(tmp_path, *findings_per_run))
+    groups = summarize_failure_groups(run_campaign_with_findings(tmp_path, *findings_per_run))
     assert {group.signature for group in groups} == {"stale-read", "stale-read/leader", "stale-read/follower"}
 
 
 def test_known_failures_do_not_fail_a_campaign_but_a_new_one_does(tmp_path: Path) -> None:
     two_bugs = "bug:vote-twice", "bug:quorum-half"
     assert run_nightly_campaign(tmp_path, *two_bugs).outcome == Outcome.VIOLATION
-    groups = summarize_groups(run_nightly_campaign(tmp_path, *two_bugs))
+    groups = summarize_failure_groups(run_nightly_campaign(tmp_path, *two_bugs))
     assert [(group.status, group.runs) for group in groups] == [(GroupStatus.NEW, 3)] * 2
 
     write_known_failures(tmp_path / "known.toml", [KnownFailure(group.signature) for group in groups])
     report = run_nightly_campaign(tmp_path, *two_bugs)
     assert report.outcome == Outcome.PASS
-    assert {group.status for group in summarize_groups(report)} == {GroupStatus.KNOWN}
+    assert {group.status for group in summarize_failure_groups(report)} == {GroupStatus.KNOWN}
     assert 'failures="0" errors="0" skipped="2"' in (report.folder / "junit.xml").read_text()
 
     report = run_nightly_campaign(tmp_path, *two_bugs, "bug:no-dedup")
-    first_group = summarize_groups(report)[0]
+    first_group = summarize_failure_groups(report)[0]
     assert report.outcome == Outcome.VIOLATION
     assert (first_group.status, list(first_group.builds)) == (GroupStatus.NEW, ["bug:no-dedup"])
 
@@ -74,16 +80,16 @@ def test_new_failure_in_the_same_run_as_a_known_one_shows_its_own_reason(tmp_pat
     report = run_campaign_with_findings(
         tmp_path, [Finding(Outcome.VIOLATION, Check.CONTROL), STALE_FOLLOWER_READ, lost]
     )
-    reasons = {group.signature: group.reason for group in summarize_groups(report)}
+    reasons = {group.signature: group.reason for group in summarize_failure_groups(report)}
     assert reasons == {"stale-read/follower": format_reason(STALE_FOLLOWER_READ), "lost-update": format_reason(lost)}
     assert f'<failure type="violation" message="{format_reason(lost)}"' in (report.folder / "junit.xml").read_text()
 
 
 def test_fixed_failure_that_comes_back_fails_the_campaign(tmp_path: Path) -> None:
-    (group,) = summarize_groups(run_nightly_campaign(tmp_path, "bug:vote-twice"))
+    (group,) = summarize_failure_groups(run_nightly_campaign(tmp_path, "bug:vote-twice"))
     write_known_failures(tmp_path / "known.toml", [KnownFailure(group.signature, status=TriageStatus.FIXED)])
     report = run_nightly_campaign(tmp_path, "bug:vote-twice")
-    assert (report.outcome, summarize_groups(report)[0].status) == (Outcome.VIOLATION, GroupStatus.BACK)
+    assert (report.outcome, summarize_failure_groups(report)[0].status) == (Outcome.VIOLATION, GroupStatus.BACK)
 
 
 def test_every_failure_of_a_known_planted_bug_is_known_but_only_in_that_build(tmp_path: Path) -> None:
@@ -94,7 +100,7 @@ def test_every_failure_of_a_known_planted_bug_is_known_but_only_in_that_build(tm
 
     write_known_failures(tmp_path / "known.toml", [KnownFailure("one-vote-a-term: …", planted=("bug:vote-twice",))])
     report = run_failing_build("bug:vote-twice", GENERIC_VIOLATION)
-    assert (report.outcome, summarize_groups(report)[0].status) == (Outcome.PASS, GroupStatus.KNOWN)
+    assert (report.outcome, summarize_failure_groups(report)[0].status) == (Outcome.PASS, GroupStatus.KNOWN)
     for build in ("bug:no-dedup", "current"):
         for finding in (GENERIC_VIOLATION, VIOLATION_BY_BUG["bug:vote-twice"]):
             assert run_failing_build(build, finding).outcome == Outcome.VIOLATION
@@ -104,7 +110,7 @@ def test_report_lists_disappeared_failures_and_the_last_campaign_without_a_failu
     run_nightly_campaign(tmp_path, "bug:vote-twice", runner=FakeRunner())
     run_nightly_campaign(tmp_path, *VIOLATION_BY_BUG)
     report = run_nightly_campaign(tmp_path, "bug:vote-twice")
-    (group,) = summarize_groups(report)
+    (group,) = summarize_failure_groups(report)
     assert group.last_without
     assert len(find_disappeared_failures(report, [group])) == 2
     page = (report.folder / "index.html").read_text()
@@ -116,7 +122,7 @@ def test_signature_from_an_earlier_release_matches_its_current_form(tmp_path: Pa
     old_summary = run_campaign_with_findings(tmp_path, [STALE_FOLLOWER_READ]).folder / "findings.json"
     old_summary.write_text(old_summary.read_text().replace('"stale-read/follower"', '"a stale read"'))
     report = run_campaign_with_findings(tmp_path, [STALE_FOLLOWER_READ])
-    (group,) = summarize_groups(report)
+    (group,) = summarize_failure_groups(report)
     assert (group.signature, group.earlier_campaigns) == ("stale-read/follower", 1)
     assert find_disappeared_failures(report, [group]) == []
     # `triage` compares the converted signature with the list of known failures.

@@ -13,7 +13,7 @@ from splitbrain.harness.campaigns.jobs import run_job
 from splitbrain.harness.campaigns.known_failures import (
     KnownFailure,
     TriageStatus,
-    lookup_known_status,
+    lookup_failure_triage_status,
     read_known_failures,
     write_known_failures,
 )
@@ -62,7 +62,7 @@ def test_new_entry_replaces_only_the_signatures_and_builds_that_it_covers(tmp_pa
     file = tmp_path / "known.toml"
 
     def read_status(signature: str, build: str) -> TriageStatus | None:
-        return lookup_known_status(read_known_failures(file), signature, build)
+        return lookup_failure_triage_status(read_known_failures(file), signature, build)
 
     entries = [KnownFailure("a", also=("b",), status=FIXED), KnownFailure("c", status=FIXED), KnownFailure("other")]
     write_known_failures(file, entries)

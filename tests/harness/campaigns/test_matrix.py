@@ -9,7 +9,7 @@ import pytest
 from splitbrain.harness.adapters.loader import AdapterCapabilities
 from splitbrain.harness.campaigns import matrix as matrix_module
 from splitbrain.harness.campaigns.config import Campaign, Matrix
-from splitbrain.harness.campaigns.matrix import expand_campaign, format_matrix_cell_label
+from splitbrain.harness.campaigns.matrix import expand_campaign, format_campaign_configuration_label
 from splitbrain.harness.config.adapt_plan_to_store import fit_plan_to_adapter
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures.portable_paths import rebase_file_paths
@@ -42,7 +42,7 @@ def test_explicit_workloads_and_faults_are_not_fitted_to_the_adapter(*, is_expli
     plan = fit_plan_to_adapter(cell.plan, capabilities)
     assert (plan.workloads == ("register", "append")) == is_explicit
     assert (plan.faults == ("partition", "kill")) == is_explicit
-    assert ("register+append" in format_matrix_cell_label(cell.plan)) == is_explicit
+    assert ("register+append" in format_campaign_configuration_label(cell.plan)) == is_explicit
 
 
 def test_chaos_varies_only_the_fields_that_the_matrix_leaves_open() -> None:

@@ -8,9 +8,9 @@ from xml.etree import ElementTree as ET
 import pandas as pd
 from msgspec.structs import replace
 
+from splitbrain.harness.campaigns.campaign_outcome import CampaignReport, summarize_failure_groups
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.output.markdown import format_github_annotations
-from splitbrain.harness.campaigns.report import CampaignReport, summarize_groups
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.reports.format_findings import format_reason
 from splitbrain.harness.runner.run_result import RunResult
@@ -92,7 +92,7 @@ def test_summary_lists_the_workloads_that_the_adapter_or_chaos_chose(tmp_path: P
 def test_control_characters_from_a_node_are_escaped_in_annotations_and_files(tmp_path: Path) -> None:
     evidence = "\x1b[31mred\x1b]0;title\x07 \x9b2J \u202e\r\n::error::forged"
     report = run_campaign_with_findings(tmp_path, [replace(STALE_FOLLOWER_READ, evidence=evidence)])
-    (annotation,) = format_github_annotations(report, summarize_groups(report))
+    (annotation,) = format_github_annotations(report, summarize_failure_groups(report))
     assert "\\x1b[31mred" in annotation
     assert "\n" not in annotation
     for text in (annotation, *((report.folder / name).read_text() for name in ("junit.xml", "summary.md"))):

@@ -23,11 +23,11 @@ from requests import Response
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters import docker_cluster
 from splitbrain.harness.clusters.cleanup_steps import run_cleanup_steps
+from splitbrain.harness.clusters.cluster_event_queue import ReportQueue
 from splitbrain.harness.clusters.container_node import ContainerNodeRuntime, ContainerSpec
-from splitbrain.harness.clusters.container_process import ContainerProcess
 from splitbrain.harness.clusters.container_streams import read_stream_frames
 from splitbrain.harness.clusters.docker_cluster import DockerBackend
-from splitbrain.harness.clusters.report_queue import ReportQueue
+from splitbrain.harness.clusters.signal_container_process import ContainerProcess
 from splitbrain.harness.containers.docker_engine import DockerNetwork
 from splitbrain.harness.containers.images import Image
 from splitbrain.harness.nodes.cluster_node import NodeProgram

@@ -11,7 +11,7 @@ import pytest
 from splitbrain.harness.cluster import SERVES_AGAIN
 from splitbrain.harness.clusters.local_cluster import LocalBackend
 from splitbrain.harness.net.local_network import ProxyNetwork
-from splitbrain.harness.process.init import list_children
+from splitbrain.harness.process.node_init_process import list_children
 from tests.support.harness.builtin_node_adapters import DAEMON_STYLE_BY_NODE
 from tests.support.harness.docker_clusters import load_docker_test_adapter, open_docker_cluster_in
 from tests.support.harness.local_clusters import (

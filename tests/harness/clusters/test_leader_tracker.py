@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from splitbrain.harness.adapters.client_daemon import NodeState
+from splitbrain.harness.adapters.client_process_main import NodeState
 from splitbrain.harness.cluster import LEADER_POLL_FAILED, NodeEvent
+from splitbrain.harness.clusters.cluster_event_queue import ReportQueue
 from splitbrain.harness.clusters.leader_tracker import LeaderTracker
-from splitbrain.harness.clusters.report_queue import ReportQueue
 
 NO_RESPONSE = None
 FOLLOWER = 0

@@ -8,10 +8,10 @@ import time
 from pathlib import Path
 
 from splitbrain.harness.cluster import NodeEvent
+from splitbrain.harness.clusters.cluster_event_queue import ReportQueue
 from splitbrain.harness.clusters.log_tailer import LogTailer
-from splitbrain.harness.clusters.report_queue import ReportQueue
 from splitbrain.harness.nodes.cluster_node import ClusterNode
-from splitbrain.harness.nodes.log_timestamps import LOG_TIMES_FILE, LOG_TIMES_START_EVENT, read_timestamped_lines
+from splitbrain.harness.nodes.timestamp_log_lines import LOG_TIMES_FILE, LOG_TIMES_START_EVENT, read_timestamped_lines
 
 
 class AlwaysRunningRuntime:

@@ -18,8 +18,8 @@ import pytest
 import splitbrain
 from splitbrain.harness.net.interface import FIRST_CLIENT_OCTET, FIRST_NODE_OCTET
 from splitbrain.harness.net.local_network import NamespaceNetwork, NetworkProcessHandle
-from splitbrain.harness.process import init, tree
-from splitbrain.harness.process.forking import find_python_main_for_command
+from splitbrain.harness.process import node_init_process, tree
+from splitbrain.harness.process.run_in_forked_child import find_in_process_entry_point
 from splitbrain.harness.util.errors import HostError
 
 TIMEOUT_SECONDS = 20.0
@@ -92,7 +92,7 @@ def test_program_runs_at_its_address_with_its_folder_environment_and_streams(net
 
 def wrap_in_init(*command: str) -> tuple[str, ...]:
     """Returns the command line that starts a node. The daemon forks for this command instead of executing it."""
-    return sys.executable, "-I", "-S", init.__file__, *command
+    return sys.executable, "-I", "-S", node_init_process.__file__, *command
 
 
 def test_a_forked_node_starts_in_the_same_state_as_an_executed_one(
@@ -105,7 +105,7 @@ def test_a_forked_node_starts_in_the_same_state_as_an_executed_one(
         " grep -E '^(Sig(Blk|Ign)|Cap)' /proc/self/status; awk '{print $1 == $6}' /proc/$PPID/stat"
     )
     forked = wrap_in_init("sh", "-c", script)
-    assert find_python_main_for_command([os.fsencode(argument) for argument in forked]) is not None
+    assert find_in_process_entry_point([os.fsencode(argument) for argument in forked]) is not None
     assert netns.run_and_read_output(netns.nodes[0], *forked) == netns.run_and_read_output(
         netns.nodes[0], "env", *forked
     )
@@ -116,7 +116,7 @@ def test_a_forked_node_reports_its_exit_status_and_why_it_cannot_start(netns: Na
     output = netns.folder / "output"
     assert (
         netns.start(netns.nodes[0], *wrap_in_init("no-store"), output=output).wait(TIMEOUT_SECONDS)
-        == init.EXIT_NOT_STARTED
+        == node_init_process.EXIT_NOT_STARTED
     )
     assert output.read_text() == "no-store cannot be started: No such file or directory\n"
     netns.folder /= "missing"
@@ -418,7 +418,7 @@ def test_delay_ends_and_is_reported_if_the_impairment_daemon_dies(netns: Namespa
     netns.namespaces.network.add_impairment([(first, second)], {"delay": 0.1, "jitter": 0})
     namespace = Path(f"/proc/{netns.start(first, 'sleep', '1000').pid}/ns/user").readlink()
     (impairment_daemon_pid,) = set(
-        find_processes_with_argument("splitbrain.harness.net.netns.impairment_daemon")
+        find_processes_with_argument("splitbrain.harness.net.netns.packet_fault_daemon")
     ) & find_pids_in_user_namespace(namespace)
     os.kill(impairment_daemon_pid, signal.SIGKILL)
     wait_until(lambda: netns.namespaces.network.probe_latencies_ms([(first, second)], 0.05))

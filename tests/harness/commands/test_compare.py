@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.campaigns.compare.result import Comparison, PairedRuns
-from splitbrain.harness.campaigns.compare.run import ComparisonSpec
+from splitbrain.harness.campaigns.compare.comparison_result import Comparison, PairedRuns
+from splitbrain.harness.campaigns.compare.run_both_builds import ComparisonSpec
 from splitbrain.harness.campaigns.compare.verdict import analyze_comparison
 from splitbrain.harness.commands import compare as compare_command
 from splitbrain.harness.util.progress import ProgressReporter

@@ -7,15 +7,15 @@ from pathlib import Path
 
 import pytest
 
+from splitbrain.harness.campaigns.campaign_outcome import summarize_failure_groups
 from splitbrain.harness.campaigns.config import Campaign, Matrix
-from splitbrain.harness.campaigns.jobs import make_empty_result
+from splitbrain.harness.campaigns.jobs import make_result_for_unstarted_run
 from splitbrain.harness.campaigns.known_failures import (
     KnownFailure,
     TriageStatus,
     read_known_failures,
     write_known_failures,
 )
-from splitbrain.harness.campaigns.report import summarize_groups
 from splitbrain.harness.commands import triage
 from splitbrain.harness.commands.triage import find_campaign_folder
 from splitbrain.harness.util.errors import UsageError
@@ -28,7 +28,7 @@ from tests.support.harness.fake_campaign import (
 
 
 def test_marking_a_failure_again_keeps_its_note(tmp_path: Path) -> None:
-    (group,) = summarize_groups(run_nightly_campaign(tmp_path, "bug:vote-twice"))
+    (group,) = summarize_failure_groups(run_nightly_campaign(tmp_path, "bug:vote-twice"))
     triage.run_cli_command("nightly", results=tmp_path / "results", known_="all", note="issue 12")
     triage.run_cli_command("nightly", results=tmp_path / "results", fixed=group.id)
     (entry,) = read_known_failures(tmp_path / "known.toml")
@@ -36,7 +36,7 @@ def test_marking_a_failure_again_keeps_its_note(tmp_path: Path) -> None:
 
 
 def test_contradictory_or_incomplete_options_are_usage_errors(tmp_path: Path) -> None:
-    (group,) = summarize_groups(run_nightly_campaign(tmp_path, "bug:vote-twice"))
+    (group,) = summarize_failure_groups(run_nightly_campaign(tmp_path, "bug:vote-twice"))
     for options, message in (
         ({"known_": "all", "fixed": group.id}, "cannot be both"),
         ({"note": "alone"}, "--note needs a mark"),
@@ -64,7 +64,7 @@ def test_campaign_without_failures_reports_its_runs_without_a_result(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     campaign = Campaign("x", (Matrix(seeds="1"),))
-    run_fake_campaign(tmp_path, lambda plan, *_: make_empty_result(plan, "no [docker]"), campaign)
+    run_fake_campaign(tmp_path, lambda plan, *_: make_result_for_unstarted_run(plan, "no [docker]"), campaign)
     triage.run_cli_command("x", results=str(tmp_path))
     assert "nothing failed, but 1 run of 1 gave no result: no [docker]\n" in capsys.readouterr().out
 

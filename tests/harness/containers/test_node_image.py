@@ -18,7 +18,6 @@ import pytest
 from docker.errors import ImageNotFound
 from requests.exceptions import ReadTimeout
 
-from splitbrain.harness.bootstrap import Installer
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.containers import debian_rootfs, images, node_image
 from splitbrain.harness.containers.docker_engine import connect_to_engine
@@ -26,10 +25,11 @@ from splitbrain.harness.containers.node_image import (
     NODE_REPOSITORY,
     PROJECT_ROOT,
     _ensure_base_image,
-    digest_build_inputs,
     ensure_node_image,
     extract_node_requirements,
+    hash_image_build_inputs,
 )
+from splitbrain.harness.set_up_virtualenv import Installer
 
 LOCK_TEXT = """\
 # made by a tool
@@ -73,17 +73,17 @@ def test_lock_file_without_a_node_library_is_rejected() -> None:
 def test_digest_depends_only_on_the_node_sources_and_their_requirements(tmp_path: Path) -> None:
     source = create_fake_node_source(tmp_path)
     lock = extract_node_requirements(LOCK_TEXT)
-    first = digest_build_inputs(source, lock)
+    first = hash_image_build_inputs(source, lock)
     (source / "README.md").write_text("not part of it")
     (source / "raftnode" / "__pycache__").mkdir()
     (source / "raftnode" / "__pycache__" / "core.cpython-311.pyc").write_bytes(b"neither")
-    assert digest_build_inputs(source, lock) == first
-    assert digest_build_inputs(source, lock.replace("0.22.0", "0.22.1")) != first
+    assert hash_image_build_inputs(source, lock) == first
+    assert hash_image_build_inputs(source, lock.replace("0.22.0", "0.22.1")) != first
     (source / "raftnode" / "core.py").write_text("x = 1\n")
-    second = digest_build_inputs(source, lock)
+    second = hash_image_build_inputs(source, lock)
     assert second != first
     (source / "raftnode" / "core.py").rename(source / "raftnode" / "log.py")
-    assert digest_build_inputs(source, lock) != second
+    assert hash_image_build_inputs(source, lock) != second
 
 
 def test_source_folder_without_raftnode_is_reported_clearly(tmp_path: Path) -> None:
@@ -136,7 +136,7 @@ def test_error_without_any_base_image_says_which_image_to_load(monkeypatch: pyte
 
 
 def test_missing_installers_are_reported_clearly(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    monkeypatch.setattr(node_image, "find_installers", lambda root: [])
+    monkeypatch.setattr(node_image, "find_package_installers", lambda root: [])
     with pytest.raises(ClusterError, match=r"could not be fetched: neither pip nor uv is installed"):
         node_image._download_libraries(extract_node_requirements(LOCK_TEXT), "3.11", "amd64", tmp_path / "libraries")
 
@@ -147,7 +147,7 @@ def test_next_installer_is_tried_if_one_fails(monkeypatch: pytest.MonkeyPatch, t
         Installer(("sh", "-c", 'echo "$@" >"$0"; echo "error: no such wheel"; exit 1', str(tmp_path / "uv")), True, {}),
         Installer(("sh", "-c", 'echo "$@" >"$0"', str(tmp_path / "pip")), False, {}),
     ]
-    monkeypatch.setattr(node_image, "find_installers", lambda root: installers)
+    monkeypatch.setattr(node_image, "find_package_installers", lambda root: installers)
     node_image._download_libraries(extract_node_requirements(LOCK_TEXT), "3.9", "arm64", tmp_path / "libraries")
     assert "--python-platform aarch64-unknown-linux-gnu" in (tmp_path / "uv").read_text()
     assert "--platform manylinux_2_17_aarch64" in (tmp_path / "pip").read_text()

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.disk.daemon_client import DiskDaemonClient, wrap_in_seccomp_launcher
-from splitbrain.harness.disk.interface import SyncFault
+from splitbrain.harness.disk.disk_fault_interface import SyncFault
+from splitbrain.harness.disk.syscall_interceptor_client import DiskDaemonClient, wrap_in_seccomp_launcher
 from tests.support.harness.real_time_polling import TIMEOUT_SECONDS, wait_until
 
 WRITER_SCRIPT = """

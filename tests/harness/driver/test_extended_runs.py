@@ -14,7 +14,7 @@ from splitbrain.harness.cluster import OperationAttempt, OperationRequest
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.replay import replay_on_real_cluster
-from splitbrain.harness.failures.replay_source import load_replay_source
+from splitbrain.harness.failures.replay_scenario_loader import load_replay_source
 from splitbrain.harness.runner import cluster_lifecycle, write_results
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult

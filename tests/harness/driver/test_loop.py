@@ -34,7 +34,7 @@ from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario
 from splitbrain.harness.faults.schedule import generate_schedule
 from splitbrain.harness.run_dir import RunFolder
 from splitbrain.harness.sim.cluster import SimulatedCluster
-from splitbrain.harness.sim.env.config import Conditions
+from splitbrain.harness.sim.env.environment_parameters import Conditions
 from splitbrain.harness.sim.invariants.step_checks import InvariantChecker
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND

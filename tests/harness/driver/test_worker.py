@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from splitbrain.harness.adapters.builtin.requests import REQUESTS, parse_response
+from splitbrain.harness.adapters.builtin.operation_http_requests import REQUESTS, parse_response
 from splitbrain.harness.cluster import Completion, OperationAttempt
 from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
 from splitbrain.workloads.append import APPEND

@@ -25,7 +25,7 @@ from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
 from splitbrain.harness.failures.sim_to_real import translate_faults
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.outcome import Check
-from splitbrain.harness.sim.env.config import Conditions, NetworkConditions
+from splitbrain.harness.sim.env.environment_parameters import Conditions, NetworkConditions
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress

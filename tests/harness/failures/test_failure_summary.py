@@ -17,7 +17,7 @@ from splitbrain.harness.failures.failure_summary import (
     summarize_simulation,
 )
 from splitbrain.harness.faults.partition import describe_blocked_links
-from splitbrain.harness.sim.env.config import Conditions
+from splitbrain.harness.sim.env.environment_parameters import Conditions
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.units import MILLISECOND
 from splitbrain.raftnode.messages import Limits

@@ -10,16 +10,20 @@ import msgspec
 import pytest
 
 from splitbrain.harness.__main__ import run_command_line
-from splitbrain.harness.adapters.builtin.builds import add_limits_to_command_line, resolve_build, simulator_digest
+from splitbrain.harness.adapters.builtin.resolve_node_builds import (
+    add_limits_to_command_line,
+    hash_simulator_sources,
+    resolve_build,
+)
 from splitbrain.harness.analysis.findings import Failure, Finding, extract_failures
 from splitbrain.harness.campaigns.seed_search import simulate_seed
 from splitbrain.harness.cluster import ClusterError, Fault, Trigger
+from splitbrain.harness.commands.print_run_results import print_run_result
 from splitbrain.harness.commands.replay import _format_recurrence
-from splitbrain.harness.commands.run_output import print_run_result
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario, generate_scenario
-from splitbrain.harness.failures.replay import _compute_replay_statistics, replay_simulated
-from splitbrain.harness.failures.replay_source import load_replay_source
+from splitbrain.harness.failures.replay import _compute_replay_statistics, replay_in_simulator
+from splitbrain.harness.failures.replay_scenario_loader import load_replay_source
 from splitbrain.harness.failures.run_timeline import format_run_timeline
 from splitbrain.harness.failures.sim_to_real import is_failure_reproduced, translate_faults
 from splitbrain.harness.outcome import Check, Outcome
@@ -117,9 +121,9 @@ def test_scenario_file_fails_with_its_own_build_but_not_with_the_correct_build(
     file = tmp_path / "standalone.json"
     file.write_bytes((Path(original_run.run) / "scenario.json").read_bytes())
     source = load_replay_source(tmp_path, str(file))
-    replayed_run = replay_simulated(source, tmp_path, "", SilentProgress(), [])
+    replayed_run = replay_in_simulator(source, tmp_path, "", SilentProgress(), [])
     assert (replayed_run.outcome, replayed_run.same_failure, replayed_run.same_trace) == (Outcome.VIOLATION, True, None)
-    correct_replay = replay_simulated(source, tmp_path, "current", SilentProgress(), [])
+    correct_replay = replay_in_simulator(source, tmp_path, "current", SilentProgress(), [])
     assert (correct_replay.run.failure, correct_replay.same_failure) == (None, False)
     assert correct_replay.outcome != Outcome.VIOLATION
 
@@ -135,13 +139,13 @@ def test_printed_replay_command_names_the_run_by_its_path(
     assert command.split() == ["replay", "./splitbrain", "replay", str(relative_path)]
     source = load_replay_source(Path.cwd(), "latest-violation")
     other_results = tmp_path / "else where"
-    replayed_run = replay_simulated(source, other_results, "", SilentProgress(), []).run
+    replayed_run = replay_in_simulator(source, other_results, "", SilentProgress(), []).run
     arguments = shlex.split(replayed_run.command)
     assert arguments == ["./splitbrain", "replay", str(relative_path), "--out", str(other_results)]
     assert run_command_line(arguments[1:]) == 1
     monkeypatch.chdir(tmp_path)
     absolute_arguments = shlex.split(
-        replay_simulated(source, tmp_path / "results", "", SilentProgress(), []).run.command
+        replay_in_simulator(source, tmp_path / "results", "", SilentProgress(), []).run.command
     )
     assert absolute_arguments == ["./splitbrain", "replay", original_run.run]
 
@@ -165,11 +169,11 @@ def test_different_trace_is_expected_if_python_or_the_simulator_has_changed(
         "machine": json.loads((Path(original_run.run) / "run.json").read_text())["host"]["machine"],
     }
     copy = copy_run_with_metadata(Path(original_run.run), tmp_path, host=host, simulator="other", trace_hash="0" * 16)
-    replay = replay_simulated(load_replay_source(tmp_path, str(copy)), tmp_path, "", SilentProgress(), [])
+    replay = replay_in_simulator(load_replay_source(tmp_path, str(copy)), tmp_path, "", SilentProgress(), [])
     assert replay.same_trace is False
     assert not replay.nondeterministic
     assert [message.split()[0] for message in replay.differences] == ["Python", "simulator"]
-    assert simulator_digest() in replay.differences[1]
+    assert hash_simulator_sources() in replay.differences[1]
     assert replay.same_failure
 
 

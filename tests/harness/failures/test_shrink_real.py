@@ -21,13 +21,13 @@ from splitbrain.harness.adapters import skeleton
 from splitbrain.harness.analysis.findings import Failure, Finding
 from splitbrain.harness.campaigns.config import read_campaign
 from splitbrain.harness.campaigns.matrix import expand_campaign
-from splitbrain.harness.campaigns.regressions import add_regression
+from splitbrain.harness.campaigns.save_regression_tests import add_regression
 from splitbrain.harness.cluster import ClusterError, Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, encode_scenario
 from splitbrain.harness.failures import replay, shrink_real
 from splitbrain.harness.failures.bug_report import write_bug_report
-from splitbrain.harness.failures.replay_source import ReplaySource, load_replay_source
+from splitbrain.harness.failures.replay_scenario_loader import ReplaySource, load_replay_source
 from splitbrain.harness.failures.shrink_real import obtain_failed_run, shrink_real_run
 from splitbrain.harness.failures.shrink_sim import ShrinkEnd, ShrinkResult
 from splitbrain.harness.failures.suspect_faults import (
@@ -40,7 +40,7 @@ from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.runner.run_result import RunResult, make_run_result
-from splitbrain.harness.sim.env.config import Conditions
+from splitbrain.harness.sim.env.environment_parameters import Conditions
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND

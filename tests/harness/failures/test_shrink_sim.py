@@ -152,7 +152,7 @@ FIVE_NODE_SCENARIO = Scenario(
 
 
 def test_remaining_nodes_keep_their_faults_and_clients_under_new_names() -> None:
-    reduced = shrink_passes.keep_nodes(FIVE_NODE_SCENARIO, ["n2", "n4", "n5"])
+    reduced = shrink_passes.restrict_scenario_to_nodes(FIVE_NODE_SCENARIO, ["n2", "n4", "n5"])
     assert reduced.plan.node_ids == ("n1", "n2", "n3")
     assert [(fault.id, fault.targets, fault.parameters["order"]) for fault in reduced.faults] == [
         ("both", ("n1", "n2"), ("n3", "n2", "n1")),
@@ -168,8 +168,8 @@ def test_remaining_nodes_keep_their_faults_and_clients_under_new_names() -> None
 def test_cluster_with_joining_nodes_is_tried_with_all_nodes_as_founders() -> None:
     scenario = generate_scenario(Plan(cluster="sim", nodes=3))
     grown = replace_scenario_fields(scenario, conditions=msgspec.structs.replace(scenario.conditions, founders=1))
-    assert [edit(grown) for edit in shrink_passes.edits_resetting_environment(grown)] == [scenario]
-    assert shrink_passes.edits_resetting_environment(scenario) == []
+    assert [edit(grown) for edit in shrink_passes.propose_edits_to_reset_environment(grown)] == [scenario]
+    assert shrink_passes.propose_edits_to_reset_environment(scenario) == []
 
 
 def test_operations_and_faults_after_the_end_of_a_shortened_run_are_removed() -> None:
@@ -189,7 +189,7 @@ def test_fixed_time_becomes_a_trigger_that_fires_at_the_same_time() -> None:
     timed = msgspec.structs.replace(LEADER_PARTITION, at=900_000_000, until=1_200_000_000)
     scenario = replace_scenario_fields(FIVE_NODE_SCENARIO, faults=(timed,), build="current", seconds=2.0)
     simulation = simulate_with_events(scenario)
-    candidates = list(shrink_passes.event_trigger_candidates(scenario, timed, simulation.trigger_events))
+    candidates = list(shrink_passes.generate_scenarios_with_event_trigger(scenario, timed, simulation.trigger_events))
     assert {candidate.faults[0].at.on for candidate in candidates} >= {"appended", "op-ok"}
     for candidate in candidates:
         assert candidate.faults[0].until == Trigger(on="installed", after=300_000_000)

@@ -7,7 +7,7 @@ from unittest.mock import Mock, create_autospec
 import msgspec
 import pytest
 
-from splitbrain.harness.disk.interface import Disks, SyncCounts, TrapState
+from splitbrain.harness.disk.disk_fault_interface import Disks, SyncCounts, TrapState
 from splitbrain.harness.faults import crash_at_syscall
 from tests.support.harness.fault_fixture import FaultFixture
 

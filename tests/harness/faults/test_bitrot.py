@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from splitbrain.harness.faults.bitrot import READ_CHUNK_BYTES, BitFlip, size_without_padding
+from splitbrain.harness.faults.bitrot import READ_CHUNK_BYTES, BitFlip, file_size_without_trailing_zeros
 
 
 @pytest.mark.parametrize(
@@ -24,7 +24,7 @@ def test_only_trailing_zeros_and_holes_count_as_padding(tmp_path, pieces):
             file.seek(offset)
             file.write(content)
         file.truncate(10 * READ_CHUNK_BYTES)
-    assert size_without_padding(path) == len(path.read_bytes().rstrip(b"\0"))
+    assert file_size_without_trailing_zeros(path) == len(path.read_bytes().rstrip(b"\0"))
 
 
 def test_flipped_bit_is_restored_unless_store_has_rewritten_the_file(tmp_path):

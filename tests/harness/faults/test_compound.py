@@ -17,7 +17,7 @@ from splitbrain.harness.faults.compound.catalog import (
     expand_to_possible_compound_faults,
     list_supported_compound_faults,
 )
-from splitbrain.harness.faults.compound.script import Script, parse_script_step
+from splitbrain.harness.faults.compound.scenario_scripting_api import Script, parse_script_step
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.sim.run import simulate

@@ -13,11 +13,11 @@ from splitbrain.harness.adapters.admin_method_calls import OperatorCalls
 from splitbrain.harness.adapters.cluster_operator import ClusterOperator
 from splitbrain.harness.clusters.nemesis import Nemesis
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.disk.daemon_client import DiskDaemonClient
+from splitbrain.harness.disk.syscall_interceptor_client import DiskDaemonClient
 from splitbrain.harness.faults import out_of_memory
 from splitbrain.harness.faults.bitrot import BitFlip
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES
-from splitbrain.harness.net.remote_network import RemoteNetwork
+from splitbrain.harness.net.network_rpc_client import RemoteNetwork
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.process.faketime import ProcessClocks

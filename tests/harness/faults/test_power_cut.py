@@ -13,7 +13,7 @@ import pytest
 
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.disk.interface import SyncCounts, SyncFault
+from splitbrain.harness.disk.disk_fault_interface import SyncCounts, SyncFault
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults import power_cut

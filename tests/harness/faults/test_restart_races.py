@@ -9,7 +9,7 @@ import threading
 
 from splitbrain.harness.faults.out_of_memory import restart_if_exited
 from splitbrain.harness.nodes.cluster_node import ClusterNode
-from splitbrain.harness.process import init
+from splitbrain.harness.process import node_init_process
 
 
 class ConcurrentlyRestartedRuntime:
@@ -48,8 +48,8 @@ def test_healing_memory_fault_does_not_start_node_that_was_just_restarted(tmp_pa
 
 def test_program_does_not_start_if_its_launcher_died_right_after_the_fork():
     script = (
-        f"from {init.__name__} import exec_node_program, exec_with_initial_environment;"
-        " exec_node_program(['echo', 'started'], int(input()), exec_with_initial_environment)"
+        f"from {node_init_process.__name__} import exec_node_program, exec_with_original_env_vars;"
+        " exec_node_program(['echo', 'started'], int(input()), exec_with_original_env_vars)"
     )
 
     def run_with_expected_parent(parent):

@@ -9,12 +9,9 @@ import pytest
 
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.disk.interface import SyncCounts, TrapState
-from splitbrain.harness.faults.compound import sync_blocker
-from splitbrain.harness.faults.compound.blocked_syncs import fail_syncs
-from splitbrain.harness.faults.compound.cluster_controls import Injection
-from splitbrain.harness.faults.compound.script import NoLeaderError, Script
-from splitbrain.harness.faults.compound.sync_blocker import (
+from splitbrain.harness.disk.disk_fault_interface import SyncCounts, TrapState
+from splitbrain.harness.faults.compound import block_node_at_fsync
+from splitbrain.harness.faults.compound.block_node_at_fsync import (
     ANY_SYNC,
     CampaignBlocker,
     SyncBlocker,
@@ -23,6 +20,9 @@ from splitbrain.harness.faults.compound.sync_blocker import (
     release_syncs_one_by_one_until_elected,
     wait_until_started,
 )
+from splitbrain.harness.faults.compound.blocked_fsync_scenarios import fail_syncs
+from splitbrain.harness.faults.compound.fault_injection_interface import Injection
+from splitbrain.harness.faults.compound.scenario_scripting_api import NoLeaderError, Script
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.util.progress import SilentProgress
@@ -104,7 +104,7 @@ def fake_disks(monkeypatch):
     def require_real_controls(script):
         return SimpleNamespace(ctx=SimpleNamespace(disks=script.controls))
 
-    monkeypatch.setattr(sync_blocker, "require_real_controls", require_real_controls)
+    monkeypatch.setattr(block_node_at_fsync, "require_real_controls", require_real_controls)
 
 
 def test_find_log_sync_picks_sync_that_accompanies_every_update():

@@ -16,7 +16,7 @@ from splitbrain.harness.faults.triggers import (
     SchedulerAction,
     StartFault,
     TriggerEvent,
-    trigger_latency_warning,
+    warn_if_trigger_delay_too_short,
 )
 from splitbrain.harness.util.units import MILLISECOND, NEVER_NS, SECOND
 
@@ -261,9 +261,9 @@ def test_trigger_delay_below_event_latency_causes_a_warning() -> None:
         make_kill("f2", Trigger(on="cut"), 5),
         make_kill("f3", 1, too_soon),
     ]
-    assert trigger_latency_warning(faults, 0) is None
-    assert trigger_latency_warning(faults[1:2], MILLISECOND) is None
-    assert str(trigger_latency_warning(faults, MILLISECOND)).startswith(
+    assert warn_if_trigger_delay_too_short(faults, 0) is None
+    assert warn_if_trigger_delay_too_short(faults[1:2], MILLISECOND) is None
+    assert str(warn_if_trigger_delay_too_short(faults, MILLISECOND)).startswith(
         "f1 (kill actor at leader-elected + 0.3 ms) and 1 more start later"
     )
 

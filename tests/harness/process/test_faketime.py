@@ -21,7 +21,7 @@ from splitbrain.harness.process.faketime import (
     CLOCK_REALTIME,
     ClockBusyError,
     ProcessClocks,
-    live_process_tree,
+    list_live_pids_in_tree,
 )
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from tests.support.harness.real_time_polling import wait_until
@@ -161,7 +161,7 @@ def test_live_process_tree_includes_the_process_and_its_child() -> None:
     with subprocess.Popen(["sh", "-c", "sleep 60 & echo; wait"], stdout=subprocess.PIPE) as shell:
         assert shell.stdout
         shell.stdout.readline()
-        pids = live_process_tree(shell.pid)
+        pids = list_live_pids_in_tree(shell.pid)
         assert len(pids) == 2
         for pid in pids:
             os.kill(pid, signal.SIGKILL)

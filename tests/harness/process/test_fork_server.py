@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.disk.daemon_client import DISK_DAEMON_MODULE
-from splitbrain.harness.process.fork_client import FORK_SERVER
+from splitbrain.harness.disk.syscall_interceptor_client import DISK_DAEMON_MODULE
+from splitbrain.harness.process.fork_server_client import FORK_SERVER
 from splitbrain.harness.process.rpc_client import DaemonProcess
 from tests.support.harness.local_clusters import is_running
 from tests.support.harness.real_time_polling import wait_until
@@ -53,8 +53,8 @@ def test_dead_fork_server_is_replaced_and_its_daemons_keep_running(tmp_path):
 
 HARNESS_SCRIPT = """
 import sys
-from splitbrain.harness.disk.daemon_client import DISK_DAEMON_MODULE
-from splitbrain.harness.process.init import list_descendants
+from splitbrain.harness.disk.syscall_interceptor_client import DISK_DAEMON_MODULE
+from splitbrain.harness.process.node_init_process import list_descendants
 from splitbrain.harness.process.rpc_client import DaemonProcess
 DaemonProcess("a daemon", DISK_DAEMON_MODULE, sys.stderr.buffer, print).close()
 print(*list_descendants(), flush=True)

@@ -6,7 +6,7 @@ import json
 import shutil
 from pathlib import Path
 
-from splitbrain.harness.reports.counterexample import counterexample_rows, describe_violation_context
+from splitbrain.harness.reports.counterexample import build_counterexample_table_rows, describe_violation_context
 from splitbrain.harness.reports.porcupine_export import build_porcupine_visualization
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.run_report import render_report, write_counterexample
@@ -26,7 +26,7 @@ def map_context_by_name(folder: Path) -> dict[str, str]:
 
 
 def test_rows_list_the_core_operations_and_the_possible_states(violation_run: Path) -> None:
-    rows = counterexample_rows(read_run(violation_run))
+    rows = build_counterexample_table_rows(read_run(violation_run))
     assert [(row.operation, row.result, row.node) for row in rows] == [
         ("write 9001", "ok", "n5"),
         ("write 9002", "ok", "n5"),
@@ -40,7 +40,11 @@ def test_rows_belong_to_the_headline_verdict_if_two_histories_are_invalid(tmp_pa
     folder = write_run_folder(tmp_path, violation=True)
     other_verdict = shutil.copy(folder / "checks" / "register.json", folder / "checks" / "append.json")
     update_json_file(other_verdict, key="a1", explanation="Read of a1 was wrong", first_impossible=None, core=[])
-    assert [row.operation for row in counterexample_rows(read_run(folder))] == ["write 9001", "write 9002", "read"]
+    assert [row.operation for row in build_counterexample_table_rows(read_run(folder))] == [
+        "write 9001",
+        "write 9002",
+        "read",
+    ]
 
 
 def test_row_of_a_retried_operation_lists_its_attempts(violation_run: Path, tmp_path: Path) -> None:
@@ -50,7 +54,9 @@ def test_row_of_a_retried_operation_lists_its_attempts(violation_run: Path, tmp_
         if event["type"] == "ok" and event.get("value") == 9002:
             event["attempts"] = [{"node": "n1", "error": "timeout"}, {"node": "n5", "error": ""}]
     write_jsonl(folder / "history.jsonl", events)
-    attempts_by_operation = {row.operation: row.attempts_summary for row in counterexample_rows(read_run(folder))}
+    attempts_by_operation = {
+        row.operation: row.attempts_summary for row in build_counterexample_table_rows(read_run(folder))
+    }
     assert attempts_by_operation["write 9002"] == "asked n1: timeout, n5: ok"
     assert "asked n1: timeout, n5: ok" in render_report(folder)
 

@@ -7,7 +7,7 @@ from itertools import permutations
 import pytest
 
 from splitbrain.harness.reports.format_faults import format_evidence_lines, format_fault_targets
-from splitbrain.harness.reports.run_records import RecordedFault
+from splitbrain.harness.reports.history_and_fault_records import RecordedFault
 
 
 @pytest.mark.parametrize(

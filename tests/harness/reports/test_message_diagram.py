@@ -12,7 +12,7 @@ from splitbrain.harness.reports.message_diagram import (
     MessageExtract,
     RecordedMessage,
     build_sequence_diagram_steps,
-    collect_messages,
+    merge_network_message_logs,
     select_diagram_messages,
 )
 from splitbrain.harness.reports.run_loader import read_run
@@ -82,7 +82,7 @@ def select_required_extract(folder: Path) -> MessageExtract:
 
 
 def test_each_message_is_stored_once_with_both_times_and_lost_messages_come_last(folder: Path) -> None:
-    collect_messages(folder)
+    merge_network_message_logs(folder)
     messages = read_jsonl(folder / "messages.jsonl")
     assert len(messages) == 105
     assert messages[0] == {
@@ -99,15 +99,15 @@ def test_each_message_is_stored_once_with_both_times_and_lost_messages_come_last
 
 
 def test_collecting_messages_a_second_time_changes_nothing(folder: Path) -> None:
-    collect_messages(folder)
+    merge_network_message_logs(folder)
     content = (folder / "messages.jsonl").read_bytes()
-    collect_messages(folder)
+    merge_network_message_logs(folder)
     assert (folder / "messages.jsonl").read_bytes() == content
 
 
 def test_run_without_operations_keeps_its_messages_but_has_no_diagram(folder: Path) -> None:
     (folder / "history.jsonl").unlink()
-    collect_messages(folder)
+    merge_network_message_logs(folder)
     first = read_jsonl(folder / "messages.jsonl")[0]
     assert (first["sent"], first["received"]) == (0, MILLISECOND)
     assert select_diagram_messages(read_run(folder)) is None
@@ -115,7 +115,7 @@ def test_run_without_operations_keeps_its_messages_but_has_no_diagram(folder: Pa
 
 @pytest.mark.slow
 def test_diagram_of_a_violation_shows_the_messages_that_carry_its_values(folder: Path) -> None:
-    collect_messages(folder)
+    merge_network_message_logs(folder)
     write_invalid_verdict(folder)
     message_types = [message.body["type"] for message in select_required_extract(folder).messages]
     assert message_types == ["broadcast", "state", "broadcast_ok", "read", "read_ok"]
@@ -126,7 +126,7 @@ def test_diagram_of_a_violation_shows_the_messages_that_carry_its_values(folder:
 
 
 def test_diagram_without_a_violation_shows_the_first_update(folder: Path) -> None:
-    collect_messages(folder)
+    merge_network_message_logs(folder)
     message_types = [message.body["type"] for message in select_required_extract(folder).messages]
     assert message_types == ["broadcast", "state", "broadcast_ok"]
 
@@ -143,7 +143,7 @@ def test_unusual_values_and_a_truncated_line_still_give_a_diagram(folder: Path, 
     for event_type, at_ms in (("invoke", 300), ("ok", 301)):
         event = make_history_event(event_type, at_ms, "c2-1", f, value)
         append_jsonl(folder / "history.jsonl", [{**event, "i": at_ms}])
-    collect_messages(folder)
+    merge_network_message_logs(folder)
     with (folder / "messages.jsonl").open("a") as file:
         file.write('{"src": "c0", "de')
     assert select_diagram_messages(read_run(folder)) is not None
@@ -169,7 +169,7 @@ def test_each_message_becomes_a_step_and_all_clients_share_a_lane() -> None:
 def test_resent_value_shows_only_its_first_lost_and_first_delivered_message(folder: Path) -> None:
     resends = [make_send_line(10 + number, "n1", "n2", type="state", state=[7]) for number in range(150)]
     write_jsonl(folder / "nodes/n1/stdout.log", resends)
-    collect_messages(folder)
+    merge_network_message_logs(folder)
     write_invalid_verdict(folder)
     messages = select_required_extract(folder).messages
     from_n1 = [message for message in messages if message.src == "n1"]
@@ -193,7 +193,7 @@ def test_statistics_report_messages_per_operation_and_propagation_delay(folder: 
         history.append(make_history_event("invoke", start_ms, op, f, None if f == "read" else value))
         history.append(make_history_event("ok", end_ms, op, f, value))
     write_history(folder, history)
-    statistics = collect_messages(folder)
+    statistics = merge_network_message_logs(folder)
     # The nodes exchanged 101 messages, and only the two operations up to the last update count.
     assert statistics.startswith("50.5 messages between nodes per operation; ")
     assert statistics.endswith("after 60 ms (median), 60 ms at most")
@@ -203,7 +203,7 @@ def test_statistics_report_messages_per_operation_and_propagation_delay(folder: 
 def test_diagram_of_many_nodes_keeps_the_contacted_nodes_and_the_first_recipients(folder: Path) -> None:
     gossip = [make_send_line(10 + number, "n1", f"n{number}", type="state", state=[7]) for number in range(3, 25)]
     append_jsonl(folder / "nodes/n1/stdout.log", gossip)
-    collect_messages(folder)
+    merge_network_message_logs(folder)
     write_invalid_verdict(folder)
     participants = {
         name for message in select_required_extract(folder).messages for name in (message.src, message.dest)

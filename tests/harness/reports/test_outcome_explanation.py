@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.reports.counterexample import find_impossible_operation
-from splitbrain.harness.reports.outcome_explanation import explain_outcome, list_secondary_reasons
+from splitbrain.harness.reports.counterexample import find_nonlinearizable_operation
+from splitbrain.harness.reports.outcome_explanation import explain_outcome, format_secondary_findings
 from splitbrain.harness.reports.rule_descriptions import RULE_DESCRIPTIONS, find_violated_rule
 from splitbrain.harness.reports.run_loader import read_run
-from splitbrain.harness.reports.sentence_splitting import split_outside_delimiters
+from splitbrain.harness.reports.sentence_splitting import split_outside_quotes_and_brackets
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.run_file_edits import update_json_file, write_jsonl
 from tests.support.harness.sample_run_folder import write_run_folder
@@ -22,7 +22,7 @@ def test_second_sentence_names_the_responding_node_and_its_role(violation_run: P
 
 def test_node_polled_as_leader_just_after_its_response_is_not_called_a_follower(tmp_path: Path) -> None:
     folder = write_run_folder(tmp_path, violation=True)
-    polled_ns = find_impossible_operation(read_run(folder)).start_ns + SECOND // 5
+    polled_ns = find_nonlinearizable_operation(read_run(folder)).start_ns + SECOND // 5
     elections = [
         {"t": 1, "node": "n5", "kind": "leader-elected", "term": 1},
         {"t": polled_ns, "node": "n3", "kind": "leader-elected", "term": 2},
@@ -46,7 +46,7 @@ def test_node_polled_as_leader_just_after_its_response_is_not_called_a_follower(
     ],
 )
 def test_sentence_is_not_split_at_a_colon_inside_a_value(sentence: str, first_part: str) -> None:
-    assert split_outside_delimiters(sentence, ": ")[0] == first_part
+    assert split_outside_quotes_and_brackets(sentence, ": ")[0] == first_part
 
 
 def test_root_cause_comes_before_the_anomaly_that_clients_observed(tmp_path: Path) -> None:
@@ -63,9 +63,9 @@ def test_root_cause_comes_before_the_anomaly_that_clients_observed(tmp_path: Pat
     assert sentences[0] == "n3 starts with a log up to index 1775, and had told that its disk has index 1826."
     assert sentences[1].startswith("The impossible response came from ")
     assert sentences[2].startswith("Read by process ")
-    assert list_secondary_reasons(run) == [consequence, unmet_criterion]
+    assert format_secondary_findings(run) == [consequence, unmet_criterion]
     assert find_violated_rule(run.findings) == RULE_DESCRIPTIONS["promise-kept"]
 
     update_json_file(folder / "run.json", reasons=[consequence, root_cause], explanation=None)
     run = read_run(folder)
-    assert (len(explain_outcome(run)), list_secondary_reasons(run)) == (1, [consequence])
+    assert (len(explain_outcome(run)), format_secondary_findings(run)) == (1, [consequence])

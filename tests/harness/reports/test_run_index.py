@@ -14,7 +14,7 @@ import pandas as pd
 import pytest
 
 from splitbrain.harness.reports import run_index
-from splitbrain.harness.reports.run_index import RunIndexRow, write_index
+from splitbrain.harness.reports.run_index import RunIndexRow, write_run_index_page
 from tests.support.harness.run_file_edits import update_json_file
 
 EARLIER_RUN = "20261124T101500.000Z-local-current-1"
@@ -52,7 +52,7 @@ def test_runs_are_sorted_by_worst_outcome_and_then_newest_first(tmp_path: Path) 
         ("20261124T101900.000Z-local-current-5", "violation"),
     ):
         add_run(tmp_path, name, outcome)
-    page = write_index(tmp_path).read_text()
+    page = write_run_index_page(tmp_path).read_text()
     assert extract_row_outcomes(page) == ["violation", "violation", "infrastructure", "inconclusive", "pass"]
     assert page.index("2026-11-24 10:19:00 UTC") < page.index("2026-11-24 10:16:00 UTC")
     assert pd.read_parquet(tmp_path / "runs.parquet")["outcome"].tolist() == extract_row_outcomes(page)
@@ -61,21 +61,21 @@ def test_runs_are_sorted_by_worst_outcome_and_then_newest_first(tmp_path: Path) 
 def test_only_runs_with_a_report_get_a_relative_link(tmp_path: Path) -> None:
     add_run(tmp_path, EARLIER_RUN, "pass", campaign="nightly")
     add_run(tmp_path, LATER_RUN, "pass", has_report=False)
-    assert extract_report_links(write_index(tmp_path).read_text()) == [f"nightly/{EARLIER_RUN}/report.html"]
+    assert extract_report_links(write_run_index_page(tmp_path).read_text()) == [f"nightly/{EARLIER_RUN}/report.html"]
 
 
 def test_symbolic_links_to_runs_are_not_listed(tmp_path: Path) -> None:
     folder = add_run(tmp_path, EARLIER_RUN, "pass")
     (tmp_path / "latest").symlink_to(folder)
     (tmp_path / "again").symlink_to(folder.parent)
-    assert extract_row_outcomes(write_index(tmp_path).read_text()) == ["pass"]
+    assert extract_row_outcomes(write_run_index_page(tmp_path).read_text()) == ["pass"]
 
 
 def test_killed_and_corrupt_runs_are_listed_as_unfinished(tmp_path: Path) -> None:
     add_run(tmp_path, EARLIER_RUN, None, phase="ran", has_report=False)
     add_run(tmp_path, LATER_RUN, "pass")
     (add_run(tmp_path, "20261124T101700.000Z-local-current-3", "pass") / "run.json").write_text('{"outco')
-    page = write_index(tmp_path).read_text()
+    page = write_run_index_page(tmp_path).read_text()
     assert extract_row_outcomes(page) == ["unfinished", "unfinished", "pass"]
     assert "stopped in the phase" in page
     assert "its run.json is damaged" in page
@@ -101,28 +101,28 @@ def test_field_of_a_wrong_type_does_not_hide_any_run(tmp_path: Path, invalid_fie
     add_run(tmp_path, EARLIER_RUN, "violation")
     update_json_file(add_run(tmp_path, LATER_RUN, "pass") / "run.json", **invalid_fields)
     expected_outcome = "unfinished" if "outcome" in invalid_fields else "pass"
-    assert extract_row_outcomes(write_index(tmp_path).read_text()) == ["violation", expected_outcome]
+    assert extract_row_outcomes(write_run_index_page(tmp_path).read_text()) == ["violation", expected_outcome]
 
 
 def test_too_deeply_nested_metadata_is_listed_as_unfinished(tmp_path: Path) -> None:
     add_run(tmp_path, EARLIER_RUN, "pass")
     folder = add_run(tmp_path, LATER_RUN, "pass")
     (folder / "run.json").write_text('{"plan":' + "[" * 100_000 + "]" * 100_000 + "}")
-    assert extract_row_outcomes(write_index(tmp_path).read_text()) == ["unfinished", "pass"]
+    assert extract_row_outcomes(write_run_index_page(tmp_path).read_text()) == ["unfinished", "pass"]
 
 
 def test_metadata_with_invalid_utf8_is_listed_as_unfinished(tmp_path: Path) -> None:
     add_run(tmp_path, EARLIER_RUN, "pass")
     metadata_path = add_run(tmp_path, LATER_RUN, "pass") / "run.json"
     metadata_path.write_bytes(metadata_path.read_bytes().replace(b"current", b"\xff\xfe"))
-    page = write_index(tmp_path).read_text()
+    page = write_run_index_page(tmp_path).read_text()
     assert extract_row_outcomes(page) == ["unfinished", "pass"]
     assert "its run.json is damaged" in page
 
 
 def test_link_escapes_special_bytes_in_a_folder_name(tmp_path: Path) -> None:
     add_run(tmp_path, EARLIER_RUN, "pass", campaign=os.fsdecode(b"50%#\xff?"))
-    (link,) = extract_report_links(write_index(tmp_path).read_text())
+    (link,) = extract_report_links(write_run_index_page(tmp_path).read_text())
     assert (tmp_path / os.fsdecode(unquote_to_bytes(link))).is_file()
 
 
@@ -130,7 +130,7 @@ def test_concurrent_writers_leave_an_index_with_every_run(tmp_path: Path, monkey
     """Without the lock, a violation that ends while another run writes the index would be missing from it."""
     add_run(tmp_path, EARLIER_RUN, "pass")
     real_render_index_page = run_index.render_index_page
-    second_writer = threading.Thread(target=write_index, args=(tmp_path,))
+    second_writer = threading.Thread(target=write_run_index_page, args=(tmp_path,))
 
     def render_while_another_run_ends(rows: list[RunIndexRow]) -> str:
         if threading.current_thread() is not second_writer:
@@ -140,7 +140,7 @@ def test_concurrent_writers_leave_an_index_with_every_run(tmp_path: Path, monkey
         return real_render_index_page(rows)
 
     monkeypatch.setattr(run_index, "render_index_page", render_while_another_run_ends)
-    write_index(tmp_path)
+    write_run_index_page(tmp_path)
     second_writer.join()
     assert extract_row_outcomes((tmp_path / "index.html").read_text()) == ["violation", "pass"]
 
@@ -149,11 +149,11 @@ def test_html_in_a_reason_is_escaped(tmp_path: Path) -> None:
     explanation = "read <img src=x onerror=alert(1)>"
     reasons = [f"safety: register is not linearizable: {explanation}"]
     add_run(tmp_path, EARLIER_RUN, "violation", reasons=reasons, explanation=explanation)
-    page = write_index(tmp_path).read_text()
+    page = write_run_index_page(tmp_path).read_text()
     assert "<img" not in page
     assert "&lt;img src=x" in page
 
 
 def test_empty_results_folder_shows_how_to_start_a_run(tmp_path: Path) -> None:
-    assert "./splitbrain run" in write_index(tmp_path).read_text()
+    assert "./splitbrain run" in write_run_index_page(tmp_path).read_text()
     assert pd.read_parquet(tmp_path / "runs.parquet").empty

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser
 
-from splitbrain.harness.reports.run_index import write_index
+from splitbrain.harness.reports.run_index import write_run_index_page
 from splitbrain.harness.reports.run_report import write_counterexample, write_report
-from splitbrain.harness.reports.tables import write_tables
+from splitbrain.harness.reports.write_run_tables import write_tables
 from tests.support.harness.browser_page import BrowserPage
 from tests.support.harness.sample_run_folder import BROKEN_INVARIANT, write_broken_invariant_run, write_run_folder
 
@@ -37,7 +37,7 @@ def results(tmp_path_factory: pytest.TempPathFactory) -> Path:
         write_tables(folder)
         write_counterexample(folder)
         write_report(folder)
-    write_index(results_folder)
+    write_run_index_page(results_folder)
     write_report(write_broken_invariant_run(results_folder / "others" / "broken"))
     return results_folder
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.catalog import SIMULTANEOUS_OUTAGE_TYPES
-from splitbrain.harness.reports.counterexample import find_impossible_operation
+from splitbrain.harness.reports.counterexample import find_nonlinearizable_operation
 from splitbrain.harness.reports.leader_history import list_claimed_leaderships
 from splitbrain.harness.reports.node_outages import NODE_DOWN_FAMILIES, list_pauses
 from splitbrain.harness.reports.run_loader import read_run
@@ -86,7 +86,7 @@ def test_busy_violated_key_leaves_half_of_the_limit_for_the_nearest_operations(v
 
 def test_pause_ends_when_its_node_is_killed_and_skips_a_node_that_is_down(tmp_path: Path) -> None:
     folder = write_run_folder(tmp_path, violation=True)
-    at_ns = find_impossible_operation(read_run(folder)).start_ns
+    at_ns = find_nonlinearizable_operation(read_run(folder)).start_ns
     add_node_fault(folder, "pause", ["n1", "n2", "n4"], at_ns - 3 * SECOND, at_ns + SECOND)
     add_node_fault(folder, "kill", ["n2"], at_ns - 2 * SECOND, at_ns - SECOND)
     add_node_fault(folder, "power", ["n4"], at_ns - 4 * SECOND, at_ns - 2 * SECOND)

@@ -12,12 +12,16 @@ from benchmarks.bugs import chaos_plan_for_bug
 from splitbrain.harness.campaigns.bug_detection_stats import read_bug_detection_stats
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.reports.find_causal_messages import TRACE_FILE, find_causal_messages
 from splitbrain.harness.reports.rule_descriptions import RULE_DESCRIPTIONS
 from splitbrain.harness.reports.run_loader import read_run
-from splitbrain.harness.reports.trace_messages import TRACE_FILE, find_causal_messages
 from splitbrain.harness.reports.visualiser_chapters import Chapter, build_run_animation_chapters
 from splitbrain.harness.reports.visualiser_events import ENTRY_LABELS_FILE
-from splitbrain.harness.reports.visualiser_steps import ClusterStateTracker, VisualiserEvent, make_text_event
+from splitbrain.harness.reports.visualiser_steps import (
+    ClusterStateTracker,
+    VisualiserEvent,
+    make_animation_event_from_text,
+)
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.util.progress import SilentProgress
 from tests.support.harness.sample_run_folder import write_broken_invariant_run, write_run_folder
@@ -111,7 +115,7 @@ def test_tracker_drops_truncated_and_compacted_entries() -> None:
 
 def test_tracker_unpauses_only_the_node_that_restarts() -> None:
     tracker = ClusterStateTracker(["n1", "n2"], {})
-    tracker.apply_event(make_text_event(0, "", "fault", "", fault="f", begins=True, paused=["n1", "n2"]))
+    tracker.apply_event(make_animation_event_from_text(0, "", "fault", "", fault="f", begins=True, paused=["n1", "n2"]))
     tracker.apply_event(VisualiserEvent(1, "n1", "started", {"term": 1}))
     assert [tracker.nodes[node].is_paused for node in ("n1", "n2")] == [False, True]
 

@@ -1,6 +1,6 @@
 """Tests that an exclusive fault on real nodes never overlaps another fault, however long either of them takes."""
 
-from splitbrain.harness.analysis.fault_timing import FaultTiming
+from splitbrain.harness.analysis.adaptive_fault_timing import FaultTiming
 from splitbrain.harness.analysis.run_log import create_run_log
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan

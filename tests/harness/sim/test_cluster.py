@@ -14,12 +14,12 @@ from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.sim.cluster import MAX_EVENTS_PER_SECOND, EventStormDetector, SimulatedCluster
-from splitbrain.harness.sim.env.config import Conditions, NetworkConditions
+from splitbrain.harness.sim.cluster_factory import open_simulated_cluster, resolve_build
+from splitbrain.harness.sim.env.environment_parameters import Conditions, NetworkConditions
 from splitbrain.harness.sim.env.scheduler import SimulationScheduler
 from splitbrain.harness.sim.invariants.shadow_state import InvariantViolation, ObservedHost
 from splitbrain.harness.sim.invariants.step_checks import InvariantChecker
 from splitbrain.harness.sim.run import simulate
-from splitbrain.harness.sim.setup import open_simulated_cluster, resolve_build
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND

@@ -13,7 +13,7 @@ from splitbrain.harness.driver.scenario import Scenario, generate_scenario
 from splitbrain.harness.failures.validate_scenario import explain_unsurvivable_faults
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.sim.coverage.counters import Coverage
-from splitbrain.harness.sim.env.config import Conditions, HostConditions
+from splitbrain.harness.sim.env.environment_parameters import Conditions, HostConditions
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.units import MILLISECOND
 from splitbrain.raftnode.messages import Limits

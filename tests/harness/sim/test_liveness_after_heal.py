@@ -16,8 +16,8 @@ from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY
 from splitbrain.harness.driver.recorder import MemoryRecording
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.sim import setup
-from splitbrain.harness.sim.env.config import Conditions
+from splitbrain.harness.sim import cluster_factory
+from splitbrain.harness.sim.env.environment_parameters import Conditions
 from splitbrain.harness.sim.env.host import StepObserver
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.progress import SilentProgress
@@ -125,7 +125,7 @@ def test_liveness_is_not_required_if_a_majority_refuses_to_start_after_bit_rot()
 def test_simulated_cluster_that_never_elects_a_leader_fails_liveness(monkeypatch: pytest.MonkeyPatch) -> None:
     """On real nodes this would be an infrastructure error, but in a simulation only the nodes can be at fault."""
     build = replace(CURRENT, rules=replace(CURRENT.rules, same_attempt=lambda _reply, _own: False))
-    monkeypatch.setattr(setup, "resolve_build", lambda _name: build)
+    monkeypatch.setattr(cluster_factory, "resolve_build", lambda _name: build)
     run = simulate(Scenario(PLAN, Conditions(), ()), observer=StepObserver())
     assert run.outcome == Outcome.VIOLATION
     assert run.failure == Failure(Check.LIVENESS, "election")

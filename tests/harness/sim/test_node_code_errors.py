@@ -14,9 +14,9 @@ from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.sim import setup
+from splitbrain.harness.sim import cluster_factory
 from splitbrain.harness.sim.env import file_system, host, pending_requests
-from splitbrain.harness.sim.env.config import Conditions
+from splitbrain.harness.sim.env.environment_parameters import Conditions
 from splitbrain.harness.sim.run import SimulatedRun, simulate
 from splitbrain.raftnode.build import CURRENT, Build
 from splitbrain.raftnode.core import step
@@ -37,7 +37,7 @@ def make_raising_build(part: str, function: str, make_error: Callable[[], BaseEx
 
 
 def simulate_build(monkeypatch: pytest.MonkeyPatch, build: Build = CURRENT) -> SimulatedRun:
-    monkeypatch.setattr(setup, "resolve_build", lambda _name: build)
+    monkeypatch.setattr(cluster_factory, "resolve_build", lambda _name: build)
     return simulate(Scenario(PLAN, Conditions(), ()))
 
 

@@ -20,8 +20,8 @@ class Mutant(NamedTuple):
 
 
 _DEPTH = "splitbrain.checker.search.depth_first"
-_SWEEP = "splitbrain.checker.search.frontier_sweep"
-_PROBLEM = "splitbrain.checker.search.problem_encoding"
+_SWEEP = "splitbrain.checker.search.breadth_first_search"
+_PROBLEM = "splitbrain.checker.search.encode_operations_as_integers"
 _PREFIXES = "splitbrain.checker.fast.append_only"
 
 TWINS = [
@@ -44,7 +44,7 @@ TWINS = [
     ),
     Mutant(
         "twins by function and value, whatever they answered",
-        "splitbrain.checker.models.user_model_guard",
+        "splitbrain.checker.models.user_model_validation",
         "freeze(op.result), op.type,",
         "op.type,",
         "operations with different answers do not step alike (reduction 4)",
@@ -242,7 +242,7 @@ TWINS = [
     ),
     Mutant(
         "learning: what is legal somewhere is legal everywhere",
-        "splitbrain.checker.search.effect_inference",
+        "splitbrain.checker.search.classify_reads_and_writes",
         "np.where(is_always_legal, NONE,",
         "np.where(legal_count >= 1, NONE,",
         "an operation that is legal in one state requires it",
@@ -455,7 +455,7 @@ KERNELS = [
     ),
     Mutant(
         "settling without the condition that effects are known",
-        "splitbrain.checker.search.array_encoding",
+        "splitbrain.checker.search.encode_operations_as_arrays",
         "if None in problem.effects:",
         "if not any(problem.effects):",
         "an operation without assignment form may observe what the reduction drops (reductions 5 and 6)",

@@ -9,8 +9,8 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.campaigns.compare.comparison_result import Comparison, PairedRuns
 from splitbrain.harness.campaigns.compare.metrics import METRICS, RunMetrics
-from splitbrain.harness.campaigns.compare.result import Comparison, PairedRuns
 from splitbrain.harness.campaigns.compare.verdict import analyze_comparison
 from splitbrain.harness.config.plan import Plan
 from tests.support.harness.fake_campaign import make_result_with_findings

@@ -6,7 +6,7 @@ import heapq
 from collections.abc import Callable
 from typing import Any
 
-from splitbrain.harness.analysis.failover import isolates_leader
+from splitbrain.harness.analysis.detect_leader_failover import isolates_leader
 from splitbrain.harness.cluster import (
     REAL_TIME,
     ClusterReport,

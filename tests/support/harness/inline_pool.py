@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from splitbrain.harness.campaigns.executors.local import JobRunner, WorkerPool
+from splitbrain.harness.campaigns.executors.local_process_pool import JobRunner, WorkerPool
 from splitbrain.harness.campaigns.jobs import Job, JobResult, run_job
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from splitbrain.harness.cluster import Completion, Fault, NodeEvent, OperationRequest
 from splitbrain.harness.sim.cluster import SimulatedCluster
 from splitbrain.harness.sim.coverage.counters import Coverage
-from splitbrain.harness.sim.env.config import Conditions
+from splitbrain.harness.sim.env.environment_parameters import Conditions
 from splitbrain.harness.sim.invariants.step_checks import InvariantChecker
 from splitbrain.harness.util.units import SECOND
 from splitbrain.raftnode.build import CURRENT

@@ -17,19 +17,21 @@ def single_removal_candidates(scenario: Scenario) -> dict[str, Scenario]:
     candidates = {}
     for fault in scenario.faults:
         other_faults = [other for other in scenario.faults if other != fault]
-        candidates[fault.id] = shrink_passes.keep_faults(scenario, other_faults)
+        candidates[fault.id] = shrink_passes.restrict_scenario_to_faults(scenario, other_faults)
     operations = shrink_passes.planned_operations(scenario)
     for index in range(len(operations)):
         other_operations = operations[:index] + operations[index + 1 :]
-        candidates[f"operation {index}"] = shrink_passes.keep_operations(scenario, other_operations)
+        candidates[f"operation {index}"] = shrink_passes.restrict_scenario_to_operations(scenario, other_operations)
     node_ids = scenario.plan.node_ids
     if len(node_ids) > 1:
         for node in node_ids:
-            candidates[node] = shrink_passes.keep_nodes(scenario, [other for other in node_ids if other != node])
-    workers = shrink_passes.active_workers(scenario)
+            candidates[node] = shrink_passes.restrict_scenario_to_nodes(
+                scenario, [other for other in node_ids if other != node]
+            )
+    workers = shrink_passes.list_workers_with_operations(scenario)
     for worker in workers:
         other_workers = [other for other in workers if other != worker]
-        candidates[f"client {worker}"] = shrink_passes.keep_workers(scenario, other_workers)
+        candidates[f"client {worker}"] = shrink_passes.restrict_scenario_to_workers(scenario, other_workers)
     return candidates
 
 

@@ -21,7 +21,7 @@ from splitbrain.harness.adapters.catalog import compute_store_digest, find_adapt
 from splitbrain.harness.adapters.loader import AdapterError
 from splitbrain.harness.adapters.maelstrom.adapter import Maelstrom, grid_topology, json_to_scalar
 from splitbrain.harness.adapters.maelstrom.node import MessageLog
-from splitbrain.harness.adapters.return_values import find_result_error, normalize_result
+from splitbrain.harness.adapters.validate_operation_results import find_result_error, normalize_result
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Outcome

@@ -14,7 +14,7 @@ from splitbrain.harness.campaigns.compare.metrics import (
     METRICS,
     _busy_time_ns,
     _resource_use_per_operation,
-    measure_run,
+    compute_run_performance_metrics,
 )
 from splitbrain.harness.config.plan import Plan
 from tests.support.harness.fake_campaign import make_result_with_findings
@@ -54,7 +54,7 @@ def test_speed_is_measured_only_before_the_faults_if_the_builds_take_turns(
     write_resource_samples(tmp_path, [(1.5e9, 1.0, 4096), (5.5e9, 1.3, 16384), (9e9, 99.0, 10**9)], ("n1", "n2"))
 
     record = replace(make_result_with_findings(Plan()), run=str(tmp_path))
-    metrics = measure_run(record, Plan(seconds=10.0, side=side)).metrics
+    metrics = compute_run_performance_metrics(record, Plan(seconds=10.0, side=side)).metrics
     assert metrics.keys() == {metric.key for metric in METRICS}
     assert (metrics["availability"], metrics["failover"]) == (2 / 5 if side else 5 / 8, 0.7)
     assert (metrics["reads"], metrics["updates"]) == (read_latency_ms, 8.0)

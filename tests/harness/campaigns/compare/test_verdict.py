@@ -10,8 +10,8 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.campaigns.compare.comparison_result import format_comparison_table
 from splitbrain.harness.campaigns.compare.metrics import RunMetrics
-from splitbrain.harness.campaigns.compare.result import format_comparison_table
 from splitbrain.harness.campaigns.compare.verdict import analyze_comparison
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.format_findings import format_reason

@@ -22,7 +22,7 @@ from splitbrain.harness.campaigns.campaign import run_campaign
 from splitbrain.harness.campaigns.config import Campaign, Matrix
 from splitbrain.harness.campaigns.executors import dask_task
 from splitbrain.harness.campaigns.executors.dask import DaskPool, install_and_import, zip_source_tree
-from splitbrain.harness.campaigns.jobs import Job, JobResult, make_empty_result, to_seed_result
+from splitbrain.harness.campaigns.jobs import Job, JobResult, convert_run_to_seed_result, make_result_for_unstarted_run
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Outcome
@@ -120,11 +120,15 @@ def run_fake_job_on_worker(_source_zip: bytes, _digest: str, job_json: bytes, _t
     """Replaces the Dask task. All runs get a folder with the same name, whose run.json contains only the seed."""
     job = msgspec.json.decode(job_json, type=Job)
     time.sleep(0.3)
-    record = replace(make_empty_result(job.plan, f"seed {job.plan.seed}", Outcome.PASS), run="/remote/x/same-name")
+    record = replace(
+        make_result_for_unstarted_run(job.plan, f"seed {job.plan.seed}", Outcome.PASS), run="/remote/x/same-name"
+    )
     buffer = io.BytesIO()
     with zipfile.ZipFile(buffer, "w") as archive:
         archive.writestr(f"{job.plan.name}/same-name/run.json", str(job.plan.seed))
-    return msgspec.json.encode(JobResult(0, job.number, record, [to_seed_result(record)])), buffer.getvalue()
+    return msgspec.json.encode(
+        JobResult(0, job.number, record, [convert_run_to_seed_result(record)])
+    ), buffer.getvalue()
 
 
 @pytest.mark.slow

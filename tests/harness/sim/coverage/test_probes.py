@@ -13,7 +13,7 @@ from splitbrain.harness.faults import catalog
 from splitbrain.harness.sim.cluster import SimulatedCluster
 from splitbrain.harness.sim.coverage.counters import COVERAGE_PROBES, Coverage, CoverageCounter, coverage_rows
 from splitbrain.harness.sim.coverage.state_hash import hash_abstract_state
-from splitbrain.harness.sim.env.config import Conditions, NetworkConditions
+from splitbrain.harness.sim.env.environment_parameters import Conditions, NetworkConditions
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 from splitbrain.raftnode.messages import Limits
 from tests.support.harness.manual_simulation import (

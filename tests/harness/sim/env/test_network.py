@@ -6,8 +6,8 @@ import pytest
 
 from splitbrain.harness.cluster import Completion
 from splitbrain.harness.sim.cluster import SimulatedCluster
-from splitbrain.harness.sim.env.config import Conditions, NetworkConditions
-from splitbrain.harness.sim.env.fault_context import MAX_RECONNECT_DELAY_NS, MIN_RECONNECT_DELAY_NS
+from splitbrain.harness.sim.env.environment_parameters import Conditions, NetworkConditions
+from splitbrain.harness.sim.env.fault_injection_primitives import MAX_RECONNECT_DELAY_NS, MIN_RECONNECT_DELAY_NS
 from splitbrain.harness.sim.env.network import CONNECTION_TIMEOUT_NS, SimulatedLink
 from splitbrain.harness.sim.env.scheduler import SimulationScheduler
 from splitbrain.harness.util.units import MILLISECOND, SECOND

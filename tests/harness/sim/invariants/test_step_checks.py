@@ -242,7 +242,7 @@ def run_membership_change(change: Change) -> None:
 
 
 def test_direct_change_of_the_voters_violates_joint_consensus(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(configuration, "enter_joint", lambda _current, target: target)
+    monkeypatch.setattr(configuration, "build_joint_configuration", lambda _current, target: target)
     with pytest.raises(InvariantViolation, match=r"^joint-consensus: n1 .* changes the voters without a joint one"):
         run_membership_change(Change(remove=("n3",)))
 

@@ -1,0 +1,313 @@
+"""Checks a history file. This is the logic behind `splitbrain check FILE` and `python -m checker FILE`.
+
+Printing and exit statuses belong to those two commands, and deciding the verdict belongs to `check.py`.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from . import timestamp_order
+from .budget import Budget, BudgetMeter, OutOfBudgetError
+from .check import Interrupted, check, find_linearization_witness
+from .formats import history_loader
+from .formats.apply_http_status_fields import has_outcomes_from_http_statuses
+from .history import History, HistoryError, Op
+from .models.base import Model, ModelError, Start
+from .models.catalog import infer_model_name, make_model
+from .models.extract_embedded_keys import split_keys_from_values
+from .models.function_aliases import normalize_function_name, resolve_function_alias
+from .models.update_result_inference import has_ambiguous_update_result
+from .reject_ambiguous_verdicts import (
+    reject_if_counter_results_are_ambiguous,
+    reject_if_ignored_field_changes_verdict,
+    reject_if_other_model_changes_verdict,
+)
+from .scheduling.scheduler import Progress
+from .user_models import is_model_file_path, load_model
+from .verdict import INVALID, UNKNOWN, VALID, Verdict
+
+INTERRUPTED_REASON = "interrupted before anything was decided"
+ORDERS = (EVENTS, TIME) = ("events", "time")
+"""The values of `--order`: a history is ordered either by the sequence of its events or by their timestamps."""
+
+_BYTES_PER_UNIT = {
+    "": 1,
+    "b": 1,
+    **{unit: 1000**power for power, unit in enumerate(("k", "m", "g", "t"), 1)},
+    **{unit: 1000**power for power, unit in enumerate(("kb", "mb", "gb", "tb"), 1)},
+    **{unit: 1024**power for power, unit in enumerate(("kib", "mib", "gib", "tib"), 1)},
+}
+
+
+def check_file(
+    path: str | Path,
+    model: str | None = None,
+    init: Any = None,
+    format: str | None = None,  # noqa: A002 - named after the option
+    budget: Budget | None = None,
+    *,
+    allow_torn_tail: bool = False,
+    workload: str | None = None,
+    options: Mapping[str, Any] | None = None,
+    workers: int | None = None,
+    progress: Callable[[Progress], None] | None = None,
+    witness_file: str | Path | None = None,
+    order: str | None = None,
+) -> Verdict:
+    """Reads the history in a file or folder and checks it. `workers` and `progress` are passed on to `check`.
+
+    - `model` is the name of a built-in model, or FILE.py:Name. None chooses the model that has all functions of the
+      history, provided that there is only one.
+    - `init` is the initial value. None means the model's default, which is nil or empty.
+    - `format` is one of `formats.history_loader.FORMATS`. None detects the format from the content.
+    - `budget` limits the seconds of reading and searching together, and the bytes of each of the two.
+    - `workload` selects the operations of one workload. It is required if the history has several.
+    - `options` are passed to the model, for example the `consistency` that transactions must have.
+    - `witness_file` receives a linearization of a valid history. If there is none, the verdict has a warning.
+    - `order` is one of `ORDERS`, and applies if timestamps contradict the order of events. None rejects a history whose
+      verdict depends on this choice.
+
+    Raises:
+        HistoryError: The history is malformed.
+        ModelError: There is no such model.
+        OSError: The history cannot be read, or the witness cannot be written (`filename` is then the witness file).
+        Interrupted: The user pressed Ctrl-C, possibly while the file was still being read.
+    """
+    if witness_file is not None and Path(witness_file).exists() and Path(witness_file).samefile(path):
+        raise HistoryError(f"the witness {witness_file} is the history itself: choose another file")
+    verdict = Verdict(verdict=UNKNOWN, reason=INTERRUPTED_REASON, model=model or "")
+    try:
+        budget = budget or Budget()
+        read_meter = BudgetMeter(budget)
+        history = read_history(path, format, budget, allow_torn_tail=allow_torn_tail)
+        if isinstance(history, Verdict):
+            return history
+        history = _select_workload(history, workload)
+        budget = _remaining_budget(read_meter)
+        if order == TIME:
+            history = timestamp_order.reorder_by_time(history)
+        history, chosen_model = _choose_model(history, model, init, options)
+        meter = BudgetMeter(budget)
+        verdict = check(history, chosen_model, budget, workers=workers, progress=progress)
+        reject_if_ignored_field_changes_verdict(history, chosen_model, meter, verdict)
+        reject_if_counter_results_are_ambiguous(history, verdict, meter, init, options)
+        if model is None:
+            reject_if_other_model_changes_verdict(history, verdict, meter, init, options)
+        time_warnings = timestamp_order.collect_backwards_timestamp_warnings(history.columns)
+        if time_warnings and order is None and verdict.verdict != UNKNOWN:
+            _require_same_verdict_by_time(history, chosen_model, meter, verdict)
+        verdict.warnings = [*history.warnings, *time_warnings, *verdict.warnings]
+        if witness_file is not None:
+            _write_witness_or_warn(witness_file, history, chosen_model, budget, verdict)
+    except Interrupted:
+        raise
+    except KeyboardInterrupt:
+        raise Interrupted(verdict) from None
+    return verdict
+
+
+def add_ignored_input_from_original_file(
+    verdict: Verdict, original: History, budget: Budget, init: Any, options: Mapping[str, Any] | None
+) -> None:
+    """Adds to `verdict` what was lost when the history was converted from its original file format.
+
+    The verdict then also lists the ignored parts of `original`. Raises `ModelError` if the verdict depends on a guess
+    about what the results in `original` mean.
+    """
+    # Line numbers in the converted copy would not match the user's original file.
+    ignored_in_copy = [msgspec.structs.replace(ignored, line=None) for ignored in verdict.ignored]
+    verdict.ignored = [*ignored_in_copy, *original.ignored]
+    reject_if_counter_results_are_ambiguous(
+        _normalize_function_names(original, None), verdict, BudgetMeter(budget), init, options
+    )
+
+
+def _remaining_budget(read_meter: BudgetMeter) -> Budget:
+    """Returns the budget that is left after reading. Only whole seconds are deducted, so that messages show round
+    numbers.
+    """
+    budget = read_meter.budget
+    if budget.seconds is None:
+        return budget
+    return msgspec.structs.replace(budget, seconds=max(0.0, budget.seconds - int(read_meter.elapsed_seconds())))
+
+
+def read_history(
+    path: str | Path, format_name: str | None, budget: Budget, *, allow_torn_tail: bool
+) -> History | Verdict:
+    """Reads a history as `history_loader.load` does, or returns an unknown verdict if reading exceeds the budget."""
+    try:
+        return history_loader.load(path, format_name, allow_torn_tail=allow_torn_tail, meter=BudgetMeter(budget))
+    except OutOfBudgetError as error:
+        option = "--memory" if error.out_of_memory else "--budget"
+        reason = f"the history was not read to its end: {error}; a larger {option} may help"
+        return Verdict(verdict=UNKNOWN, reason=reason)
+
+
+def _choose_model(
+    history: History, name: str | None, init: Any, options: Mapping[str, Any] | None
+) -> tuple[History, Model]:
+    """Loads the model `name`, or guesses a model from the history if `name` is None.
+
+    Returns (history, model). The history's functions are renamed to the names that the model uses.
+    """
+    if name is None:
+        history = _normalize_function_names(history, None)
+        return history, resolve_model(infer_model_name(history), init, options)
+    model = resolve_model(name, init, options)
+    return _normalize_function_names(history, model), model
+
+
+def _normalize_function_names(history: History, model: Model | None) -> History:
+    spellings = {f: normalize_function_name(f, model) for f in history.functions()}
+    if all(f == spelling for f, spelling in spellings.items()):
+        return history
+    return History(msgspec.structs.replace(op, f=spellings[op.f]) for op in history).with_notes_of(history)
+
+
+def resolve_model(name: str, init: Any = None, options: Mapping[str, Any] | None = None) -> Model:
+    """Returns the built-in or user-defined model that `--model` names. Raises `ModelError`.
+
+    A user-defined model takes no initial value and no options, since its class defines them.
+    """
+    if not is_model_file_path(name):
+        return make_model(name, init, **(options or {}))
+    if init is not None:
+        option = "--init"
+    elif options:
+        option = f"--{next(iter(options)).replace('_', '-')}"
+    else:
+        return load_model(name)
+    raise ModelError(f"{option} works only with built-in models: set the value in the class of {name}")
+
+
+def _require_same_verdict_by_time(history: History, model: Model, meter: BudgetMeter, verdict: Verdict) -> None:
+    """Checks the history again, sorted by its timestamps, and raises `HistoryError` if the verdict flips.
+
+    This applies only if the events have no index numbers, so that their true order is in doubt.
+    """
+    if not timestamp_order.can_order_by_time(history.columns):
+        return
+    verdict_by_time = check(timestamp_order.reorder_by_time(history), model, meter.make_sub_meter().budget).verdict
+    if verdict_by_time not in {UNKNOWN, verdict.verdict}:
+        (warning,) = timestamp_order.collect_backwards_timestamp_warnings(history.columns)
+        raise HistoryError(
+            f"{warning.partition(': ')[0]}, and the verdict depends on it: the history is {verdict.verdict} in the "
+            f"order of its events and {verdict_by_time} in the order of their times. "
+            "Use --order time if all times come from one clock, otherwise --order events"
+        )
+
+
+def recheck_whole_file(
+    path: Path, verdict: Verdict, model: Model | None, workload: str | None, budget: Budget
+) -> Verdict:
+    """Checks a finished history file again as a whole, after `--follow` has checked it event by event.
+
+    The whole file can change the verdict. For example, it may fit another model better, or show that the values are
+    [key, value] pairs. `model` is None if it was guessed. Raises `HistoryError` or `ModelError` if the verdict depends
+    on a guess.
+    """
+    meter = BudgetMeter(budget)
+    try:
+        history = _select_workload(history_loader.load(path, allow_torn_tail=True, meter=meter), workload)
+    except (OutOfBudgetError, OSError) as error:
+        verdict.warnings = [*verdict.warnings, f"the file was checked only event by event, not as a whole: {error}"]
+        return verdict
+    history = _normalize_function_names(history, model)
+    chosen_model = model or make_model(infer_model_name(history))
+    is_same_model = chosen_model.name == verdict.model
+    if verdict.verdict != INVALID or not is_same_model or _needs_whole_file_interpretation(history, chosen_model):
+        revised = check(history, chosen_model, budget)
+        revised.warnings = list(dict.fromkeys([*verdict.warnings, *history.warnings, *revised.warnings]))
+        if verdict.verdict == VALID and revised.verdict != INVALID and is_same_model:
+            verdict = msgspec.structs.replace(verdict, ignored=revised.ignored, warnings=revised.warnings)
+        else:
+            verdict = revised
+    reject_if_ignored_field_changes_verdict(history, chosen_model, meter, verdict)
+    if model is None:
+        reject_if_counter_results_are_ambiguous(history, verdict, meter)
+        reject_if_other_model_changes_verdict(history, verdict, meter)
+    return verdict
+
+
+def _needs_whole_file_interpretation(history: History, model: Model) -> bool:
+    """Checks whether the history needs preprocessing that the streaming checker cannot do event by event.
+
+    Examples are splitting [key, value] pairs, and working out what the results of updates mean.
+    """
+    if split_keys_from_values(history) is not history or has_outcomes_from_http_statuses(history):
+        return True
+    return any(
+        has_ambiguous_update_result(model, resolve_function_alias(op, model)) for op in history if not op.workload
+    )
+
+
+def _select_workload(history: History, workload: str | None) -> History:
+    """Returns the operations to check. Raises `HistoryError` if there are none, or if a workload must be chosen."""
+    workloads = history.workloads()
+    if workload is not None:
+        history = history.of_workload(workload)
+    elif len(workloads) > 1:
+        raise HistoryError(f"it has several workloads ({', '.join(workloads)}): choose one with --workload")
+    if not len(history):
+        raise HistoryError("it has no operations: expected at least one invoke")
+    return history
+
+
+def _write_witness_or_warn(path: str | Path, history: History, model: Model, budget: Budget, verdict: Verdict) -> None:
+    if verdict.verdict != VALID:
+        verdict.warnings.append(f"no witness was written: the verdict is {verdict.verdict}")
+        return
+    orders = find_linearization_witness(history, model, budget)
+    if orders is None:
+        verdict.warnings.append("no witness was written: no order was found within the budget")
+        return
+    write_witness_file(path, orders)
+
+
+def write_witness_file(path: str | Path, orders: Mapping[Hashable, Sequence[Op]]) -> None:
+    """Writes the linearization of each object as JSON lines, one operation per line.
+
+    The field `place` numbers the operations of each object from 1. Raises `OSError` with `filename` set to `path`.
+    """
+    try:
+        with open(path, "wb") as file:
+            for operations in orders.values():
+                for position, op in enumerate(operations, 1):
+                    file.write(msgspec.json.encode({"place": position, **op.as_dict()}, enc_hook=str) + b"\n")
+    except OSError as error:
+        # An error from write() has no file name, so callers would blame the history file.
+        raise OSError(error.errno, error.strerror, str(path)) from error
+
+
+def parse_memory_size(text: str) -> int:
+    """Converts the argument of `--memory` to bytes. Raises `ModelError` if it is not a positive amount of memory.
+
+    The units are B, kB, MB, GB and TB (powers of 1000), and KiB, MiB, GiB and TiB (powers of 1024). The default is B.
+    """
+    match = re.fullmatch(r"\s*(\d+(?:\.\d+)?)\s*([a-zA-Z]*)\s*", text)
+    size_bytes = 0
+    if match is not None:
+        size_bytes = int(float(match[1]) * _BYTES_PER_UNIT.get(match[2].lower(), 0))
+    if size_bytes <= 0:
+        raise ModelError(f"--memory must be an amount of memory above 0, for example 2GiB or 500MB, not {text!r}")
+    return size_bytes
+
+
+def parse_initial_value(text: str) -> Any:
+    """Parses the argument of `--init`, which is "nil", "unknown" (any value) or JSON. Raises `ModelError` otherwise."""
+    if text == "nil":
+        return None
+    if text == Start.UNKNOWN.value:
+        return Start.UNKNOWN
+    try:
+        return json.loads(text)
+    except ValueError as error:
+        raise ModelError(f'--init must be a JSON value, for example 0, null or "x", not {text!r} ({error})') from None

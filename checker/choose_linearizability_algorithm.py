@@ -1,0 +1,246 @@
+"""Lists the algorithms that check the linearizability of one object, in the order in which they are tried.
+
+The algorithms themselves are in `fast/` and `search/`; splitting a history and merging verdicts is in `check.py`. Every
+algorithm is either exact or reports only what it can prove, so the order affects nothing but speed. The near-linear
+algorithms come first. The searches follow, and share one budget. "Reductions" are numbered as in `search/`.
+
+1. Batched search (`search/batched_register_search.py`) checks many small registers at once, before any is checked
+   alone. It can only prove "valid": an order of the concatenated objects contains an order of each of them.
+2. The algorithms for particular data types (`append_only.py`, `counters.py`, `queues.py`, `stacks.py`, `locks.py` and
+   `unique_ids.py` in `fast/`) apply if the model is of that type and values are unique. They prove both verdicts, by
+   the theorem at the top of each file, and verify the theorem's precondition as they go.
+3. Resolving indeterminate operations (`search/resolve_info_ops.py`) applies if every operation declares the state that
+   it requires and the state that it produces. It proves "invalid" or shrinks the problem, by reductions 5 and 6.
+4. Zones (`fast/unique_value_registers.py`) applies if every required value has one producer and no indeterminate
+operation is
+   left. It proves both verdicts (Gibbons & Korach 1997, with chains of cas operations treated as blocks).
+5. Depth-first search (`search/depth_first.py`, `search/compiled_depth_first.py`) always applies. It runs first with a
+   small node limit and later with a large one, in two orders. It proves both verdicts (Lowe 2017: an operation is
+   linearized only when a return forces it).
+6. The relaxed sweep applies if indeterminate operations are left. It allows more than the store may do, so it can only
+   prove "invalid".
+7. Beam search also applies if indeterminate operations are left. It finds an order or gives up, so it can only prove
+   "valid".
+8. The sweep (`search/breadth_first_search.py`, `search/compiled_breadth_first_search.py`) runs if no order was found,
+or earlier if
+   the history looks invalid. It proves both verdicts, because it drops only configurations that another one dominates
+   (reductions 1 to 4, and 7).
+
+Transactions are checked by their dependencies instead (`transactions/`), as in Elle. This proves both verdicts for
+lists. For registers, "valid" means only that no contradiction was found.
+
+The searches (5 to 8) exist in plain Python and in compiled form. `search/algorithm_dispatch.py` explains why and
+chooses one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, NamedTuple
+
+from .budget import BudgetMeter, OutOfBudgetError
+from .fast import append_only, counters, locks, queues, stacks, unique_ids
+from .history import Op
+from .models.base import Model
+from .models.sets import ElementSet
+from .search.algorithm_dispatch import ObjectSearch
+from .search.breadth_first_search import Sweep
+from .search.encode_operations_as_integers import Problem
+from .verdict import GaveUp, Invalid, Outcome
+
+Algorithms = Iterator[tuple[str, Callable[[], Outcome]]]
+"""A sequence of algorithms to try, each given as its name and a function that runs it."""
+
+MIN_OPS_FOR_COMPILED_SEARCH = 200
+"""Smaller problems are searched in plain Python. They take milliseconds, and loading compiled code takes a second."""
+
+_MAX_OPS_FOR_DIRECT_SWEEP = 20
+"""Sweeping a problem of this size is faster than preparing it for any other algorithm."""
+
+
+class AlgorithmResult(NamedTuple):
+    """The result of checking one object, with the name of the algorithm that produced it.
+
+    `out_of_memory` is true if any algorithm ran out of memory on this object.
+    """
+
+    outcome: Outcome
+    algorithm: str
+    out_of_memory: bool = False
+
+
+class MeteredOperations(Sequence[Op]):
+    """Wraps a sequence of operations so that iterating over it periodically checks the budget."""
+
+    def __init__(self, operations: Sequence[Op], meter: BudgetMeter) -> None:
+        self._operations = operations
+        self._meter = meter
+
+    def __len__(self) -> int:
+        return len(self._operations)
+
+    def __getitem__(self, index: Any) -> Any:
+        return self._operations[index]
+
+    def __iter__(self) -> Iterator[Op]:
+        return self._meter.iter_with_budget(self._operations)
+
+
+def build_linearizability_problem(model: Model, operations: Sequence[Op], meter: BudgetMeter | None = None) -> Problem:
+    """Prepares the operations on one object for the linearizability algorithms.
+
+    To shrink the search, model states are merged if these operations cannot tell them apart. Raises `OutOfBudgetError`.
+    """
+    metered = operations
+    if meter is not None:
+        metered = MeteredOperations(operations, meter)
+    return Problem(model.narrowed(metered), operations, meter)
+
+
+def iter_fast_linearizability_checks(problem: Problem, meter: BudgetMeter, *, witness: bool = True) -> Algorithms:
+    """Yields the near-linear algorithms, then a short depth-first search.
+
+    If `witness` is true, a `Valid` outcome includes its linearization.
+    """
+    yield from _iter_data_type_algorithms(problem, meter)
+    # A set is checked element by element. That gives very many tiny searches, so the costly setup below is skipped.
+    if isinstance(problem.model, ElementSet) and len(problem.input_operations) <= _MAX_OPS_FOR_DIRECT_SWEEP:
+        yield "sweep", lambda: Sweep(problem, meter, 1 << 8).decide()
+    search = _prepare_search(problem, meter, witness=witness)
+    yield "settling", search.check_info_ops
+    yield "zones", search.check_zones
+    yield "depth first", lambda: search.run_depth_first(meter, max(1 << 15, 4 * len(search)), patience=1 << 14)
+
+
+def _iter_data_type_algorithms(problem: Problem, meter: BudgetMeter) -> Algorithms:
+    """Yields the algorithms for particular data types. Each gives up at once if the model is of another type."""
+    yield "prefixes", lambda: append_only.check_append_only_history(problem)
+    yield "counter", lambda: counters.check_counter_history(problem, meter)
+    yield "queue", lambda: queues.check_fifo_queue_history(problem)
+    yield "unordered queue", lambda: queues.check_unordered_queue_history(problem)
+    yield "stack", lambda: stacks.check_stack_history(problem)
+    yield "sessions", lambda: locks.check_lock_history(problem)
+    yield "identifiers", lambda: unique_ids.check_unique_id_history(problem)
+
+
+def iter_exhaustive_linearizability_searches(
+    problem: Problem, meter: BudgetMeter, *, witness: bool = True
+) -> Algorithms:
+    """Yields the expensive linearizability searches, in the order that was fastest in benchmarks.
+
+    Some searches are good at proving a history valid, and others at proving it invalid. The two kinds alternate, and
+    their size limits grow each time.
+    """
+    search = _prepare_search(problem, meter, witness=witness)
+    yield "settling", search.check_info_ops
+    if search.has_too_many_open_ops:
+        search.compiled = None
+    node_limit = 1 << 16
+    if search.compiled:
+        node_limit = max(1 << 17, 8 * len(search))
+    if search.has_info_ops:
+        yield "relaxed sweep", lambda: search.run_sweep(meter, 1 << 11, relaxed=True)
+    else:
+        # Breadth-first search goes first: it stops at a violation, whereas depth-first search keeps backtracking.
+        # With one stale read in 100,000 cas operations by 20 clients, breadth-first took 0.2 s and depth-first 1.4 s.
+        yield "sweep", lambda: search.run_sweep(meter, 1 << 12)
+    yield "depth first", lambda: search.run_depth_first(meter, node_limit, oldest_first=True, patience=1 << 17)
+    yield "depth first", lambda: search.run_depth_first(meter, node_limit, patience=1 << 17)
+    if search.has_info_ops:
+        yield "relaxed sweep", lambda: search.run_sweep(meter, 1 << 14, relaxed=True)
+        yield "beam of 32", lambda: search.run_sweep(meter, 1 << 20, width=32)
+        yield "beam of 256", lambda: search.run_sweep(meter, 1 << 20, width=256)
+    yield "sweep", lambda: search.run_sweep(meter, 1 << 14)
+    yield "depth first", lambda: search.run_depth_first(meter, max(1 << 22, 4 * node_limit))
+    yield "sweep", lambda: search.run_sweep(meter, 1 << 20)
+    yield "depth first", lambda: search.run_depth_first(meter, 1 << 26, oldest_first=True)
+    yield "sweep", lambda: search.run_sweep(meter, 1 << 24)
+
+
+def iter_algorithms_that_prove_violations(problem: Problem, meter: BudgetMeter) -> Algorithms:
+    """Yields the algorithms that are good at proving a small object invalid."""
+    yield from _iter_data_type_algorithms(problem, meter)
+    if len(problem) <= _MAX_OPS_FOR_DIRECT_SWEEP:
+        yield "sweep", lambda: Sweep(problem, meter, 1 << 8).decide()
+    search = ObjectSearch(problem, meter)
+    yield "settling", search.check_info_ops
+    yield "zones", search.check_zones
+    if search.has_info_ops:
+        yield "relaxed sweep", lambda: search.run_sweep(meter, 1 << 8, relaxed=True)
+    yield "sweep", lambda: search.run_sweep(meter, 1 << 8)
+
+
+def run_algorithms(algorithms: Algorithms, meter: BudgetMeter) -> AlgorithmResult:
+    """Runs the algorithms in turn until one reaches a verdict. Returns `GaveUp`, without raising, if the budget runs
+    out.
+
+    If an algorithm runs out of memory, the next one is tried, since it starts with that memory free again. Time and
+    steps are shared, so running out of these ends the whole sequence.
+    """
+    result = AlgorithmResult(GaveUp("no algorithm applies"), "")
+    while True:
+        name = None
+        steps_before = meter.steps
+        meter.progress = (0, 0)
+        try:
+            # The call to `next` is inside the `try` because preparing an algorithm can also exhaust the budget.
+            algorithm = next(algorithms, None)
+            if algorithm is None:
+                return result
+            name, run = algorithm
+            result = AlgorithmResult(run(), name, result.out_of_memory)
+        except OutOfBudgetError as error:
+            reason = _describe_budget_exhaustion(error, name, meter.progress, meter.steps - steps_before)
+            out_of_memory = error.out_of_memory or result.out_of_memory
+            result = AlgorithmResult(GaveUp(reason), name or result.algorithm, out_of_memory)
+            if meter.is_exhausted():
+                return result
+        if not isinstance(result.outcome, GaveUp):
+            return result
+
+
+def _describe_budget_exhaustion(
+    error: OutOfBudgetError, algorithm: str | None, progress: tuple[int, int], steps: int
+) -> str:
+    if not algorithm:
+        return f"{error} before the next algorithm could start"
+    reason = f"{error} by the algorithm {algorithm!r}"
+    position, last_position = progress
+    if last_position:
+        reason += f", which got to event {position:,} of {last_position:,} in {steps:,} steps"
+    return reason
+
+
+def can_prove_invalid(model: Model, operations: Sequence[Op], meter: BudgetMeter) -> bool:
+    """Checks whether a cheap algorithm proves one object invalid. False does not mean that the object is valid."""
+    try:
+        problem = build_linearizability_problem(model, operations, meter)
+    except OutOfBudgetError:
+        return False
+    return isinstance(run_algorithms(iter_algorithms_that_prove_violations(problem, meter), meter).outcome, Invalid)
+
+
+def check_object_linearizability(
+    model: Model, operations: Sequence[Op], meter: BudgetMeter, *, witness: bool = True
+) -> Outcome:
+    """Checks whether operations on one object are linearizable, with the quick algorithms first and full search after
+    them.
+
+    If `witness` is false, a `Valid` outcome may lack its linearization. This avoids creating an `Op` for every
+    operation of a large object.
+    """
+    try:
+        problem = build_linearizability_problem(model, operations, meter)
+    except OutOfBudgetError as error:
+        return GaveUp(str(error))
+    outcome = run_algorithms(iter_fast_linearizability_checks(problem, meter, witness=witness), meter).outcome
+    if isinstance(outcome, GaveUp):
+        outcome = run_algorithms(
+            iter_exhaustive_linearizability_searches(problem, meter, witness=witness), meter
+        ).outcome
+    return outcome
+
+
+def _prepare_search(problem: Problem, meter: BudgetMeter, *, witness: bool) -> ObjectSearch:
+    is_large = len(problem.input_operations) >= MIN_OPS_FOR_COMPILED_SEARCH
+    return ObjectSearch(problem, meter, witness=witness, large=is_large)

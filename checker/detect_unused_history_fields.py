@@ -1,0 +1,73 @@
+"""Finds the fields of a history that a model does not use."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import numpy as np
+
+from .history import OK, ColumnarOperations, History, Op
+from .history_columns import OK_CODE
+from .models.base import Model
+from .models.user_model_validation import get_declared_fields
+from .report_ignored_input import Ignored, IgnoredKind, IgnoredTally
+
+
+def find_unused_fields(history: History, model: Model) -> list[Ignored]:
+    """Lists the fields of the history that the model does not declare in `Model.fields`."""
+    tally = IgnoredTally()
+    if isinstance(history.operations, ColumnarOperations):
+        for row, count in _group_rows_by_fields(history):
+            count_unused_fields(tally, history.operations[row], model, count)
+    else:
+        for op in history:
+            count_unused_fields(tally, op, model)
+    return tally.sorted_records()
+
+
+def count_unused_fields(tally: IgnoredTally, op: Op, model: Model, count: int = 1) -> None:
+    """Records in `tally` each field of `op` that the model ignores.
+
+    `count` is the number of operations that have the same fields as `op`.
+    """
+    for name in set(_optional_fields(op)) - get_declared_fields(model):
+        if name == "value":  # This is the `value` of a fail or info event, so it is reported as an ignored result.
+            tally.add(IgnoredKind.RESULT, "failed or indeterminate operations", op.line, count)
+        else:
+            tally.add(IgnoredKind.FIELD, name, op.line, count)
+
+
+def _optional_fields(op: Op) -> Iterator[str]:
+    yield from op.fields or ()
+    yield from op.result_fields or ()
+    if op.workload:
+        # Only Splitbrain's own runs set `workload`. They always record the fields below, so no warning is needed.
+        return
+    if op.type == OK and op.error is not None:
+        yield "error"
+    if op.node is not None:
+        yield "node"
+    if op.op is not None:
+        yield "op"
+
+
+def _group_rows_by_fields(history: History) -> Iterator[tuple[int, int]]:
+    """Groups the rows by the optional fields that they have, and yields the first row and the size of each group."""
+    columns = history.columns
+    traits = [(columns.type == OK_CODE) & (columns.error != 0)]
+    traits += [codes != 0 for codes in (columns.node, columns.op, columns.workload) if codes is not None]
+    groups = np.zeros(len(columns), dtype=np.int64)
+    for trait in traits:
+        groups = 2 * groups + trait
+    for codes in (columns.fields, columns.result_fields):
+        if codes is not None:
+            distinct, inverse = np.unique(codes, return_inverse=True)
+            ids_by_names: dict[tuple[str, ...], int] = {(): 0}
+            name_set_ids = [
+                ids_by_names.setdefault(tuple(columns.values[code] or ()), len(ids_by_names))
+                for code in distinct.tolist()
+            ]
+            groups = len(ids_by_names) * groups + np.array(name_set_ids, dtype=np.int64)[inverse]
+    rows = np.flatnonzero(groups)
+    _, first, counts = np.unique(groups[rows], return_index=True, return_counts=True)
+    return zip(rows[first].tolist(), counts.tolist(), strict=True)

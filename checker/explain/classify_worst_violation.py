@@ -1,0 +1,309 @@
+"""Finds the most severe violation in a non-linearizable object.
+
+The first impossible response is usually a stale read, which may hide something worse. Reads do not change the state,
+so they can be removed or weakened. If the remaining history is still invalid, that narrows down the problem:
+
+| remaining history                              | conclusion if it is not linearizable                             |
+|------------------------------------------------|------------------------------------------------------------------|
+| updates, and reads invoked before all of them  | It is more than staleness, as each read may return any old state |
+| updates only                                   | The updates contradict each other                                |
+| updates and the last reads                     | An update was lost, if it is valid with all updates optional     |
+
+Any other violation shows in one read whose result was never correct, or in two reads that contradict each other.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Collection, Hashable, Iterable, Sequence
+from typing import NamedTuple
+
+import numpy as np
+from msgspec.structs import replace
+
+from .. import choose_linearizability_algorithm
+from ..budget import BudgetMeter
+from ..history import FAIL, OK, Op, freeze
+from ..models.base import Model
+from ..models.lists import AppendList
+from ..models.queues import ElementContainer
+from ..models.registers import Register
+from ..models.sets import GrowOnlySet, get_elements_returned_by_read
+from ..search import encode_operations_as_arrays
+from ..search.encode_operations_as_arrays import Int64Array, ProblemArrays
+from ..search.encode_operations_as_integers import OpKind, can_affect_verdict
+from ..split_history import SelectedOperations
+from ..verdict import Invalid, Outcome, Valid
+from . import rules
+from .first_failure import make_op_indeterminate
+from .register_value_lifetimes import BEFORE_ALL, NEVER
+
+_MIN_OPS_FOR_ARRAYS = 10_000
+"""From this size on, creating an `Op` for each row of a columnar history is slow, so arrays are used instead."""
+
+
+class WorstViolation(NamedTuple):
+    """The most severe violation in one object."""
+
+    rule: str | None
+    """A rule that represents the severity, or None if the severity is not known."""
+    operations: Sequence[Op]
+    """The part of the object's history that shows the violation."""
+    evidence: Sequence[Op] = ()
+    """An algorithm's evidence against `operations`, if there is any."""
+    lost_from: int = NEVER
+    """If an acknowledged update was lost, no read from this position on contains it."""
+
+
+def find_worst_violation(
+    model: Model, operations: Sequence[Op], evidence: Sequence[Op], meter: BudgetMeter
+) -> WorstViolation:
+    """Returns the most severe violation in the non-linearizable history of one object.
+
+    `evidence` holds the operations that the checking algorithm blamed.
+    """
+    worst = _classify_violation(model, operations, meter)
+    if not worst.operations:
+        return worst._replace(operations=operations, evidence=evidence)
+    return worst
+
+
+def _classify_violation(model: Model, operations: Sequence[Op], meter: BudgetMeter) -> WorstViolation:
+    """Returns the most severe violation, with the operations that show it, or with none if all are needed."""
+    if isinstance(operations, SelectedOperations) and operations.is_exact and len(operations) >= _MIN_OPS_FOR_ARRAYS:
+        encoded = encode_operations_as_arrays.encode_register_history_as_arrays(model, operations.columns)
+        if encoded is not None:
+            return _classify_large_register(model, operations, encoded, meter)
+    if isinstance(model, ElementContainer):
+        return _classify_queue_or_stack(model, operations)
+    return _ReadAnalysis(model, operations, meter).classify()
+
+
+class _ReadAnalysis:
+    """Determines the kind of violation by rechecking an object's history with some of its reads left out."""
+
+    def __init__(self, model: Model, operations: Sequence[Op], meter: BudgetMeter) -> None:
+        self._model = model
+        self._meter = meter
+        self._reads = [
+            op for op in operations if model.readonly(op) and can_affect_verdict(model, op) and op.returned is not None
+        ]
+        read_positions = {op.invoked for op in self._reads}
+        self._updates = [op for op in operations if op.invoked not in read_positions]
+
+    def classify(self) -> WorstViolation:
+        """Returns the most severe violation, with the operations that show it, or with none if all are needed."""
+        if not self._reads:
+            return WorstViolation(rules.NO_ORDER, ())
+        is_collection = isinstance(self._model, AppendList | GrowOnlySet)
+        with_stale_reads = self._check_allowing_stale(self._reads)
+        if (
+            isinstance(with_stale_reads, Invalid)
+            and not is_collection
+            and isinstance(self._check_updates_with_reads([]), Invalid)
+        ):
+            if isinstance(self._model, Register):
+                return WorstViolation(rules.REPLACED_TWICE, self._updates)
+            return WorstViolation(rules.NO_ORDER, self._updates)
+
+        if is_collection:
+            last_reads = self._find_reads_missing_element()
+        else:
+            last_reads = self._find_reads_missing_update()
+        if last_reads:
+            return WorstViolation(
+                rules.LOST, self._combine_reads_with_updates(last_reads), lost_from=last_reads[0].invoked
+            )
+
+        if isinstance(with_stale_reads, Invalid):
+            return self._classify_wrong_reads()
+        if isinstance(with_stale_reads, Valid):
+            return WorstViolation(rules.STALE, ())
+        return WorstViolation(None, ())
+
+    def _combine_reads_with_updates(self, reads: Iterable[Op]) -> list[Op]:
+        return sorted([*self._updates, *reads], key=lambda op: op.invoked)
+
+    def _check_linearizability(self, operations: Sequence[Op]) -> Outcome:
+        return choose_linearizability_algorithm.check_object_linearizability(
+            self._model, operations, self._meter, witness=False
+        )
+
+    def _check_updates_with_reads(self, reads: Sequence[Op]) -> Outcome:
+        """Checks the linearizability of all updates together with the given reads."""
+        return self._check_linearizability(self._combine_reads_with_updates(reads))
+
+    def _check_with_optional_updates(self, reads: Sequence[Op]) -> Outcome:
+        """Checks the linearizability of `reads` and all updates, treating every update as indeterminate."""
+        read_positions = {op.invoked for op in reads}
+        operations = self._combine_reads_with_updates(reads)
+        for index, op in enumerate(operations):
+            if op.type == OK and op.invoked not in read_positions:
+                operations[index] = make_op_indeterminate(op)
+        return self._check_linearizability(operations)
+
+    def _check_allowing_stale(self, reads: Sequence[Op]) -> Outcome:
+        """Checks the linearizability of `reads` and all updates, but allows the reads to be stale.
+
+        To allow that, the invocations of the reads are moved to the start of the history.
+        """
+        # Event positions must be unique, so shift all other events to make room for the moved invocations.
+        read_invocations = {op.invoked: index for index, op in enumerate(reads)}
+        shift = len(reads)
+        operations = []
+        for op in self._combine_reads_with_updates(reads):
+            returned = op.returned
+            if returned is not None:
+                returned += shift
+            invoked = read_invocations.get(op.invoked, op.invoked + shift)
+            operations.append(replace(op, invoked=invoked, returned=returned))
+        operations.sort(key=lambda op: op.invoked)
+        return self._check_linearizability(operations)
+
+    def _find_reads_missing_update(self) -> Sequence[Op]:
+        """Looks for a lost update: the final reads all return the same result, which misses an acknowledged update.
+
+        Returns those reads, or an empty list if they show no loss.
+        """
+        results = [self._get_read_result(op) for op in self._reads]
+        run_start = len(results) - 1
+        while run_start > 0 and results[run_start - 1] == results[-1]:
+            run_start -= 1
+        final_run = self._reads[run_start:]
+
+        acknowledgements = (op.returned for op in self._updates if op.returned is not None and op.type == OK)
+        last_acknowledgement = max(acknowledgements, default=BEFORE_ALL)
+        late_reads = [op for op in final_run if op.invoked > last_acknowledgement]
+        if (
+            self._can_prove_loss(late_reads)
+            and isinstance(self._check_updates_with_reads(late_reads), Invalid)
+            and isinstance(self._check_with_optional_updates(late_reads), Valid)
+        ):
+            return final_run
+        return []
+
+    def _get_read_result(self, read: Op) -> object:
+        effect = self._model.effect(read)
+        if effect is None:
+            return freeze(read.result)
+        return effect.requires
+
+    def _find_reads_missing_element(self) -> Sequence[Op]:
+        """Looks for a lost element of a list or set: one that was acknowledged, but is missing from the final reads.
+
+        Returns those reads, or an empty list if they do not prove a loss.
+        """
+        acknowledged_at = {
+            freeze(op.value): op.returned for op in self._updates if op.type == OK and op.returned is not None
+        }
+        final_run: list[Op] = []
+        for read in reversed(self._reads):
+            absent = acknowledged_at.keys() - set(get_elements_returned_by_read(read))
+            missing = [element for element in absent if acknowledged_at[element] < read.invoked]
+            if not missing:
+                break
+            acknowledged_at = {element: acknowledged_at[element] for element in missing}
+            final_run.append(read)
+        if not self._can_prove_loss(final_run):
+            return []
+        return final_run[::-1]
+
+    def _can_prove_loss(self, reads: Sequence[Op]) -> bool:
+        return _has_enough_readers([op.process for op in reads], (op.process for op in self._reads))
+
+    def _classify_wrong_reads(self) -> WorstViolation:
+        """Finds one read whose result was never correct, or two reads that contradict each other."""
+        reads = sorted(self._reads, key=lambda op: op.returned or 0)
+        index = self._bisect_reads(reads)
+        wrong_read = reads[index]
+        if isinstance(self._check_allowing_stale([wrong_read]), Invalid):
+            return WorstViolation(rules.INVENTED, self._combine_reads_with_updates([wrong_read]))
+        pair = [reads[self._bisect_reads(reads[:index], wrong_read)], wrong_read]
+        if isinstance(self._check_allowing_stale(pair), Invalid):
+            return WorstViolation(rules.DIVERGED, self._combine_reads_with_updates(pair))
+        return WorstViolation(rules.DIVERGED, ())
+
+    def _bisect_reads(self, reads: Sequence[Op], *extra_reads: Op) -> int:
+        """Returns the index of the first read that contradicts the reads before it and `extra_reads`, by bisection."""
+
+        def is_invalid_up_to(index: int) -> bool:
+            return isinstance(self._check_allowing_stale([*reads[: index + 1], *extra_reads]), Invalid)
+
+        return bisect_left(range(len(reads) - 1), True, key=is_invalid_up_to)
+
+
+def _has_enough_readers(readers: Collection[int | str], all_readers: Iterable[int | str]) -> bool:
+    """Checks whether enough reads missed an update to report it as lost. `readers` lists the process of each one.
+
+    If only one client misses an update, it may still exist on another node. So at least two reads are needed, from
+    different processes. One process is enough if it is the only one that reads.
+    """
+    return len(readers) > 1 and (len(set(readers)) > 1 or set(readers) == set(all_readers))
+
+
+def _classify_queue_or_stack(model: ElementContainer, operations: Sequence[Op]) -> WorstViolation:
+    """Checks each element separately for whether it was lost, or was taken although it was not present."""
+    ops_by_element: dict[Hashable, list[Op]] = {}
+    for op in operations:
+        if op.f == model.puts:
+            ops_by_element.setdefault(freeze(op.value), []).append(op)
+        elif op.type == OK and op.result is not None:
+            ops_by_element.setdefault(freeze(op.result), []).append(op)
+    empty_takes = [op for op in operations if model.is_empty_response(op)]
+    has_indeterminate_take = any(op.f == model.takes and op.returned is None for op in operations)
+
+    worst = WorstViolation(None, ())
+    for element, element_ops in ops_by_element.items():
+        take_returns = sorted(op.returned or 0 for op in element_ops if op.f == model.takes)
+        puts = [op for op in element_ops if op.f == model.puts and op.type != FAIL]
+        if not take_returns and not has_indeterminate_take and puts and puts[0].type == OK:
+            later_empty_takes = [op for op in empty_takes if op.invoked > (puts[0].returned or 0)]
+            if _has_enough_readers([op.process for op in later_empty_takes], (op.process for op in empty_takes)):
+                return WorstViolation(rules.LOST, [puts[0], *later_empty_takes])
+        put_invocations = [BEFORE_ALL] * model.init.count(element) + [op.invoked for op in puts]
+        is_taken_too_often = len(take_returns) > len(put_invocations)
+        is_taken_too_early = any(end < start for end, start in zip(take_returns, put_invocations, strict=False))
+        if worst.rule is None and (is_taken_too_often or is_taken_too_early):
+            # Do not return yet: a lost element would be more severe.
+            worst = WorstViolation(rules.INVENTED, element_ops)
+    return worst
+
+
+def _classify_large_register(
+    model: Model, selection: SelectedOperations, encoded: ProblemArrays, meter: BudgetMeter
+) -> WorstViolation:
+    """Finds the most severe violation in a register with many operations. Works on NumPy arrays for speed."""
+    reads = np.flatnonzero(encoded.kinds == OpKind.READER)
+    is_update = encoded.kinds != OpKind.READER
+    observed = encoded.requires[reads]
+
+    def check_with_reads(rule: str, chosen_reads: Int64Array) -> WorstViolation | None:
+        """Rechecks the history with only `chosen_reads` as its reads. Returns a `rule` violation if it is invalid."""
+        is_included = np.ones(len(selection), np.bool_)
+        is_included[encoded.rows[np.setdiff1d(reads, chosen_reads)]] = False
+        subset = SelectedOperations(selection.history_columns, {}, selection.rows[is_included])
+        outcome = choose_linearizability_algorithm.check_object_linearizability(model, subset, meter, witness=False)
+        if not isinstance(outcome, Invalid):
+            return None
+        if rule == rules.LOST:
+            return WorstViolation(rule, subset, outcome.evidence, lost_from=int(encoded.invoked[chosen_reads[0]]))
+        return WorstViolation(rule, subset, outcome.evidence)
+
+    worst = check_with_reads(rules.REPLACED_TWICE, reads[:0])
+    if worst is None and len(reads):
+        # An update may be lost if the final reads all return the same outdated value.
+        final_run = reads[np.flatnonzero(observed != observed[-1]).max(initial=-1) + 1 :]
+        last_acknowledgement = encoded.returned[is_update & (encoded.returned != NEVER)].max(initial=BEFORE_ALL)
+        late_reads = final_run[encoded.invoked[final_run] > last_acknowledgement]
+        processes = selection.columns.process[encoded.rows]
+        if _has_enough_readers(processes[late_reads].tolist(), processes[reads].tolist()):
+            worst = check_with_reads(rules.LOST, final_run)
+    if worst is None and len(reads):
+        # Look for a read that returned before any write of its value was invoked.
+        first_produced = np.full(encoded.state_count, NEVER, np.int64)
+        np.minimum.at(first_produced, encoded.produces[is_update], encoded.invoked[is_update])
+        first_produced[encoded.initial_state] = BEFORE_ALL
+        unexplained_reads = reads[first_produced[observed] > encoded.returned[reads]]
+        if len(unexplained_reads):
+            worst = check_with_reads(rules.INVENTED, unexplained_reads[:1])
+    return worst or WorstViolation(rules.STALE, ())

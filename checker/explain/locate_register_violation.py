@@ -1,0 +1,357 @@
+"""Finds the first violation in a register with many operations, using NumPy arrays and numba for speed.
+
+If the Gibbons-Korach algorithm (`fast/unique_value_registers.py`) applies, prefixes of the history are bisected as in
+`first_failure.py`, which costs a few checks. Otherwise, the general search (the frontier sweep) processes the events in
+order until it reaches one that cannot be linearized.
+
+To find the states that the failing operation could have observed, the search is paused at that operation's invocation
+and each candidate state is tried from there. So a candidate costs only a few events.
+
+The reason itself comes from the same code as for small registers. That code gets only a window: the last operations
+before the failure and, for each state that they involve, the most recent updates that produced it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterable, Sequence
+from typing import NamedTuple
+
+import msgspec
+import numpy as np
+
+from ..budget import BudgetMeter
+from ..fast import unique_value_registers
+from ..history import FAIL, OK, Op
+from ..history_columns import FAIL_CODE
+from ..models.base import Model, State
+from ..search import compiled_depth_first, encode_operations_as_arrays, resolve_info_ops
+from ..search.breadth_first_search import Reductions
+from ..search.compiled_breadth_first_search import (
+    CompiledSweep,
+    could_state_occur_during_operation,
+    count_events_before,
+)
+from ..search.encode_operations_as_arrays import NONE, Int64Array, OrderFound, ProblemArrays, Refuted
+from ..search.encode_operations_as_integers import NEVER, OpKind, Problem
+from ..split_history import SelectedOperations
+from ..verdict import GaveUp, Valid
+from .find_observable_states import MAX_PROBES, PossibleStates, find_possible_states, merge_possible_states
+from .first_failure import (
+    FirstFailure,
+    bisect_first_non_linearizable_return,
+    find_last_return_position,
+    truncate_history_at,
+)
+from .register_value_lifetimes import BEFORE_ALL, get_produced_state
+from .register_violations import would_have_written_state
+
+_MAX_SWEEP_WIDTH = 1 << 12
+"""The sweep may hold this many configurations. The limit keeps it from taking longer than the check itself."""
+_MAX_SWEEPS = 3
+_WINDOW_RETURNS = 1 << 10
+"""The window reaches back this many returns from the invocation of the impossible operation."""
+_OLD_PRODUCERS_PER_STATE = 2
+"""The window includes this many older producers of each state. With just one, a repeated value would look unique."""
+_MAX_WITNESS_NODES = 1 << 20
+"""The search for a linearization of the operations before the failure may visit this many nodes."""
+
+
+class EncodedObject:
+    """The operations on one object as arrays. Operations and states are identified by their indices."""
+
+    def __init__(self, model: Model, encoded: ProblemArrays, load_rows: Callable[[Int64Array], Iterable[Op]]) -> None:
+        self.model = model
+        self.encoded = encoded._replace(rows=np.arange(len(encoded.rows)))
+        self._load_rows = load_rows
+        self._source_rows = encoded.rows
+        self._op_cache: dict[int, Op] = {}
+
+    def get_operations(self, indices: Iterable[int]) -> list[Op]:
+        """Returns the operations with these indices, in the given order. An index always yields the same object."""
+        requested = list(indices)
+        uncached = [index for index in dict.fromkeys(requested) if index not in self._op_cache]
+        if uncached:
+            ops = self._load_rows(self._source_rows[np.array(uncached, np.int64)])
+            self._op_cache.update(zip(uncached, ops, strict=True))
+        return [self._op_cache[index] for index in requested]
+
+    def get_operation(self, index: int) -> Op:
+        """Returns the operation with this index."""
+        return self.get_operations([index])[0]
+
+    def prefix_at(self, end: int) -> ProblemArrays:
+        """Returns the history as it was just after position `end`, like `first_failure.truncate_history_at`."""
+        encoded = self.encoded
+        count = int(np.searchsorted(encoded.invoked, end, "right"))
+        returned = np.where(encoded.returned[:count] <= end, encoded.returned[:count], NEVER)
+        return encoded.select(np.flatnonzero((encoded.kinds[:count] != OpKind.READER) | (returned != NEVER)), returned)
+
+    def decode_state(self, state_index: int) -> State:
+        """Converts a state number from the arrays back into the model's state.
+
+        The state is recovered from an operation that writes or reads it.
+        """
+        if state_index == self.encoded.initial_state:
+            return self.model.init
+        producers = np.flatnonzero(self.encoded.produces == state_index)
+        if len(producers):
+            effect = self.model.effect(self.get_operation(int(producers[0])))
+            assert effect is not None
+            return get_produced_state(effect)
+        observers = np.flatnonzero(self.encoded.requires == state_index)
+        effect = self.model.effect(self.get_operation(int(observers[0])))
+        assert effect is not None
+        return effect.requires
+
+
+class EncodedFailure(NamedTuple):
+    """The first event that cannot be linearized, in a register whose operations are stored as arrays."""
+
+    register: EncodedObject
+    impossible_index: int
+    order: Int64Array | None
+    """A linearization of the operations before the failure, as indices, if one was found."""
+    possible: PossibleStates | None = None
+    """The states that the impossible operation could have observed, or None if they must come from the window."""
+
+    @property
+    def impossible(self) -> Op:
+        """The first operation whose return cannot be linearized."""
+        return self.register.get_operation(self.impossible_index)
+
+    @property
+    def prefix_length(self) -> int:
+        """The length of the linearizable prefix before the violation, or 0 if no linearization of it was found."""
+        if self.order is None:
+            return 0
+        return len(self.order)
+
+    def last_linearized(self, count: int) -> tuple[list[Op], State]:
+        """Returns the last `count` operations of the linearization, and the state before them."""
+        if self.order is None:
+            return [], self.register.model.init
+        encoded = self.register.encoded
+        earlier_states = [state for state in encoded.produces[self.order[:-count]].tolist() if state != NONE]
+        state_index = encoded.initial_state
+        if earlier_states:
+            state_index = earlier_states[-1]
+        return self.register.get_operations(self.order[-count:].tolist()), self.register.decode_state(state_index)
+
+
+def locate_first_non_linearizable_event(
+    model: Model, operations: Sequence[Op], evidence: Sequence[Op], meter: BudgetMeter
+) -> EncodedFailure | None:
+    """Finds the first non-linearizable event in the history of a register with many operations.
+
+    Tries the Gibbons-Korach algorithm, and then a size-limited search. Returns None if neither finds the event. Raises
+    `OutOfBudgetError` if the budget runs out.
+    """
+    encoded, transitions, load_rows = encode_operations_as_arrays.encode_problem_as_arrays(Problem(model, operations))
+    if transitions is not None or (np.diff(encoded.invoked) <= 0).any():
+        return None
+    register = EncodedObject(model, encoded, load_rows)
+    return _locate_with_zones(register, evidence) or _locate_with_sweep(register, evidence, meter)
+
+
+def _locate_with_zones(register: EncodedObject, evidence: Sequence[Op]) -> EncodedFailure | None:
+    encoded = register.encoded
+    returns = np.sort(encoded.returned[encoded.returned != NEVER]).tolist()
+    has_undecided_prefix = False
+
+    def refute_prefix(end: int) -> int | None:
+        nonlocal has_undecided_prefix
+        outcome = _decide_with_zones(register.prefix_at(end))
+        if outcome is None:
+            has_undecided_prefix = True
+        if not isinstance(outcome, Refuted):
+            return None
+        evidence_returns = encoded.returned[np.array(outcome.evidence, np.int64)]
+        return int(evidence_returns[evidence_returns <= end].max(initial=-1))
+
+    if _decide_with_zones(register.prefix_at(returns[-1])) is None:
+        return None
+    end = returns[bisect_first_non_linearizable_return(returns, find_last_return_position(evidence), refute_prefix)]
+    outcome_before = _decide_with_zones(register.prefix_at(end - 1), witness=True)
+    if has_undecided_prefix or not isinstance(outcome_before, OrderFound):
+        return None
+    return EncodedFailure(register, int(np.flatnonzero(encoded.returned == end)[0]), outcome_before.order)
+
+
+def _decide_with_zones(prefix: ProblemArrays, *, witness: bool = False) -> OrderFound | Refuted | None:
+    """Checks a prefix with the Gibbons-Korach zone algorithm. Returns None if that algorithm does not apply.
+
+    Indices in the result refer to the whole object.
+    """
+    resolved = resolve_info_ops.resolve_indeterminate_operations(prefix)
+    if isinstance(resolved, Refuted):
+        return Refuted(tuple(prefix.rows[np.array(resolved.evidence, np.int64)].tolist()))
+    outcome = unique_value_registers.check_register_with_unique_values(resolved, witness=witness)
+    if isinstance(outcome, GaveUp):
+        return None
+    if isinstance(outcome, Refuted):
+        return Refuted(tuple(resolved.rows[np.array(outcome.evidence, np.int64)].tolist()))
+    if outcome.order is None:
+        return OrderFound(None)
+    return OrderFound(resolved.rows[outcome.order])
+
+
+def _locate_with_sweep(register: EncodedObject, evidence: Sequence[Op], meter: BudgetMeter) -> EncodedFailure | None:
+    """Finds the first non-linearizable operation with a search that processes the events in order.
+
+    The search also records which states that operation could have seen. To do so, it must know the operation in advance
+    and pause there. So it starts with a guess, and is repeated if a different operation fails.
+    """
+    encoded = register.encoded
+    suspect = None
+    if len(evidence) == 1 and evidence[0].returned is not None:
+        suspect = next(iter(np.flatnonzero(encoded.invoked == evidence[0].invoked).tolist()), None)
+    for _ in range(_MAX_SWEEPS):
+        # Do not merge equivalent states: that optimization looks at later events, and could hide the first violation.
+        sweep = CompiledSweep(encoded, None, meter, _MAX_SWEEP_WIDTH, reductions=Reductions(merging=False))
+        possible = None
+        if suspect is not None:
+            paused = sweep.run(upto=count_events_before(encoded, int(encoded.invoked[suspect])))
+            if paused.impossible_op is None:
+                possible = _find_observable_states(register, suspect, sweep, meter)
+        impossible_index = sweep.run().impossible_op
+        if impossible_index is None:
+            return None
+        if impossible_index == suspect and possible is not None:
+            order = _linearize_before_failure(register, impossible_index, meter)
+            return EncodedFailure(register, impossible_index, order, possible)
+        suspect = impossible_index
+    return None
+
+
+def _linearize_before_failure(register: EncodedObject, impossible_index: int, meter: BudgetMeter) -> Int64Array | None:
+    """Searches for a linearization of the history before the impossible event."""
+    end = int(register.encoded.returned[impossible_index])
+    resolved = resolve_info_ops.resolve_indeterminate_operations(register.prefix_at(end - 1))
+    assert not isinstance(resolved, Refuted)
+    outcome = compiled_depth_first.run_compiled_depth_first_search(
+        resolved, None, meter, _MAX_WITNESS_NODES, witness=True
+    )
+    if not isinstance(outcome, OrderFound) or outcome.order is None:
+        return None
+    return resolved.rows[outcome.order]
+
+
+def _find_observable_states(
+    register: EncodedObject, op_index: int, sweep: CompiledSweep, meter: BudgetMeter
+) -> PossibleStates:
+    """Returns the register states that the operation `op_index` could have observed.
+
+    The caller must have paused the search `sweep` at the invocation of that operation.
+    """
+    encoded = register.encoded
+    end = encoded.returned[op_index]
+    updates = np.flatnonzero((encoded.produces != NONE) & (encoded.invoked <= end))
+    updates = updates[updates != op_index]
+    states = encoded.produces[updates]
+    returned = np.where(encoded.returned[updates] <= end, encoded.returned[updates], NEVER)
+    last_producer_return = np.full(encoded.state_count, BEFORE_ALL - 1, np.int64)
+    np.maximum.at(last_producer_return, states, returned)
+    last_producer_return[encoded.initial_state] = max(BEFORE_ALL, last_producer_return[encoded.initial_state])
+
+    # Rule out states that were certainly overwritten before the operation was invoked.
+    horizon = int(encoded.invoked[updates][returned < encoded.invoked[op_index]].max(initial=BEFORE_ALL))
+    candidates = np.flatnonzero(last_producer_return >= horizon)
+    candidates = candidates[np.argsort(-last_producer_return[candidates], kind="stable")]
+
+    acknowledged = {encoded.initial_state, *states[returned != NEVER].tolist()}
+    definite: list[State] = []
+    indeterminate: list[State] = []
+    for state in candidates[:MAX_PROBES].tolist():
+        meter.check_limits()
+        if not could_state_occur_during_operation(sweep, op_index, state):
+            continue
+        if state in acknowledged:
+            definite.append(register.decode_state(state))
+        else:
+            indeterminate.append(register.decode_state(state))
+    return merge_possible_states(definite, indeterminate)._replace(is_complete=len(candidates) <= MAX_PROBES)
+
+
+def extract_operations_around_failure(failure: EncodedFailure, key: Hashable) -> FirstFailure:
+    """Converts the failure to a `FirstFailure` that holds only the recent operations and the older ones they need."""
+    register = failure.register
+    encoded = register.encoded
+    impossible = failure.impossible
+    end = impossible.returned or 0
+    earlier_returns = np.sort(encoded.returned[encoded.returned < impossible.invoked])
+    start = BEFORE_ALL
+    if len(earlier_returns) > _WINDOW_RETURNS:
+        start = int(earlier_returns[-_WINDOW_RETURNS])
+    is_in_prefix = encoded.invoked <= end
+    is_old = encoded.returned <= start
+    recent = np.flatnonzero(is_in_prefix & ~is_old)
+
+    # Recent operations may depend on old writes, so keep the latest old writes of each value that they use.
+    states = np.union1d(encoded.requires[recent], encoded.produces[recent])
+    producers = np.flatnonzero(is_in_prefix & is_old & np.isin(encoded.produces, states[states != NONE]))
+    producers = producers[np.argsort(-encoded.returned[producers])]
+    old_ops: list[int] = []
+    for _ in range(_OLD_PRODUCERS_PER_STATE):
+        _, latest = np.unique(encoded.produces[producers], return_index=True)
+        old_ops += producers[latest].tolist()
+        producers = np.delete(producers, latest)
+
+    # Also keep the first old operation that observed the same value as the non-linearizable operation.
+    # Do the same for the value of each indeterminate update: once its value was seen, it cannot take effect later.
+    indeterminate = recent[encoded.returned[recent] > end]
+    states = np.append(encoded.produces[indeterminate], encoded.requires[failure.impossible_index])
+    observers = np.flatnonzero(is_old & np.isin(encoded.requires, states[states != NONE]))
+    observers = observers[np.argsort(encoded.returned[observers], kind="stable")]
+    _, earliest = np.unique(encoded.requires[observers], return_index=True)
+    old_ops += observers[earliest].tolist()
+
+    window = register.get_operations(np.union1d(recent, np.array(old_ops, np.int64)).tolist())
+    prefix = truncate_history_at(register.model, window, end)
+    return FirstFailure(key, window, impossible, prefix, evidence=(), outcome_before=Valid(()), window_start=start)
+
+
+def find_possible_states_at_failure(
+    failure: EncodedFailure, window: FirstFailure, meter: BudgetMeter
+) -> PossibleStates:
+    """Returns the states that the non-linearizable operation could have observed, given the operations near it."""
+    if failure.possible is not None:
+        return failure.possible
+    model = failure.register.model
+    effects = [model.effect(op) for op in window.prefix]
+    produced = {model.init, *(effect.produces for effect in effects if effect is not None)}
+    prefix = []
+    for op, effect in zip(window.prefix, effects, strict=True):
+        is_old_cas = op.f == "cas" and op.type == OK and (op.returned or 0) <= window.window_start
+        if is_old_cas and effect and effect.requires not in produced:
+            # The write of this cas's expected value was dropped from the history, so treat the cas as a plain write.
+            prefix.append(msgspec.structs.replace(op, f="write", value=op.value[1]))
+        else:
+            prefix.append(op)
+    return find_possible_states(model, window._replace(prefix=prefix), meter)
+
+
+def find_late_or_failed_writes_of_read_value(failure: EncodedFailure, all_ops: Sequence[Op]) -> list[Op]:
+    """Returns the writes that could have supplied the impossible value, but failed or started too late.
+
+    The impossible value is the one that the non-linearizable operation observed. The list is empty if that value is the
+    initial one, or if some write of it started in time.
+    """
+    register = failure.register
+    encoded = register.encoded
+    observed = encoded.requires[failure.impossible_index]
+    if observed == NONE:
+        return []
+    impossible = failure.impossible
+    producers = np.flatnonzero(encoded.produces == observed)
+    if observed == encoded.initial_state or (encoded.invoked[producers] <= (impossible.returned or 0)).any():
+        return []
+    state = register.decode_state(int(observed))
+    candidates = all_ops
+    if isinstance(all_ops, SelectedOperations):
+        candidates = all_ops.operations_at(np.flatnonzero(all_ops.columns.type == FAIL_CODE))
+    failed = [
+        op
+        for op in candidates
+        if op.type == FAIL and op.invoked != impossible.invoked and would_have_written_state(op, state)
+    ]
+    return sorted([*failed, *register.get_operations(producers.tolist())], key=lambda op: op.invoked)

@@ -1,0 +1,272 @@
+"""Traces each value of a register: which operations wrote it, which observed it, and when it could be current.
+
+This needs `Model.effect`, which describes each operation by the state that it requires and the state that it produces.
+The model is asked for each effect only once. `register_violations.py` turns the result into reasons, and
+`find_observable_states.py` uses it to find the states that were possible.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+import msgspec
+
+from ..history import FAIL, Op
+from ..models.base import NOTHING, Effect, Model, State
+
+BEFORE_ALL = -1
+"""A position before every event. The initial value is produced here."""
+NEVER = 1 << 62
+"""A position after every event."""
+
+
+class ValueLifetime(msgspec.Struct):
+    """The operations that wrote or observed one value of a register, in order of invocation."""
+
+    producers: list[Op]
+    """The operations that wrote the value, or may have. The initial value needs none."""
+    observers: list[Op]
+    """The completed operations that required the value, such as reads of it and a cas that replaced it."""
+
+    @property
+    def first_producer(self) -> Op | None:
+        """The earliest invoked operation that wrote this value, if there is one."""
+        if not self.producers:
+            return None
+        return self.producers[0]
+
+    def all_operations(self) -> list[Op]:
+        """Returns the operations that wrote this value, followed by those that observed it."""
+        return self.producers + self.observers
+
+
+class ValueLifetimes(NamedTuple):
+    """Holds, for each value of a register, the operations that wrote or observed it."""
+
+    model: Model
+    by_state: dict[State, ValueLifetime]
+    effects: dict[int, Effect]  # Maps the position of each operation's invocation to its `Effect`.
+    is_assignment_form: bool  # True if `Model.effect` describes every operation.
+
+    def lifetime_of(self, state: State) -> ValueLifetime:
+        """Returns the lifetime of a value, which is empty if no operation involves the value."""
+        return self.by_state.get(state) or ValueLifetime([], [])
+
+    def is_replacement(self, op: Op) -> bool:
+        """Checks whether the operation requires one value and produces another, as a successful cas does."""
+        effect = self.effects.get(op.invoked)
+        return effect is not None and effect.requires is not NOTHING and get_produced_state(effect) is not NOTHING
+
+    def required_states(self) -> set[State]:
+        """Returns the states that must have occurred.
+
+        A state must have occurred if a completed operation observed it. The states that its producers require, such as
+        the expected value of a cas, are included too.
+        """
+        required = {state for state, lifetime in self.by_state.items() if lifetime.observers}
+        stack = list(required)
+        while stack:
+            for op in self.lifetime_of(stack.pop()).producers:
+                state = self.effects[op.invoked].requires
+                if state is not NOTHING and state not in required:
+                    required.add(state)
+                    stack.append(state)
+        return required
+
+
+def collect_value_lifetimes(model: Model, operations: Iterable[Op]) -> ValueLifetimes:
+    """Collects the lifetime of each value. The operations must be in order of invocation."""
+    by_state: dict[State, ValueLifetime] = {}
+    effects: dict[int, Effect] = {}
+    is_assignment_form = True
+    for op in operations:
+        effect = model.effect(op)
+        if effect is None:
+            is_assignment_form = False
+            continue
+        effects[op.invoked] = effect
+        produced = get_produced_state(effect)
+        if produced is not NOTHING and op.type != FAIL:
+            by_state.setdefault(produced, ValueLifetime([], [])).producers.append(op)
+        if effect.requires is not NOTHING and op.returned is not None:
+            by_state.setdefault(effect.requires, ValueLifetime([], [])).observers.append(op)
+    return ValueLifetimes(model, by_state, effects, is_assignment_form)
+
+
+def get_produced_state(effect: Effect) -> State:
+    """Returns the state that an operation produces, or NOTHING if the operation leaves the state unchanged."""
+    if effect.produces == effect.requires:
+        return NOTHING
+    return effect.produces
+
+
+class ValueBlock(msgspec.Struct):
+    """A write, the chain of cas operations that builds on it, and the reads of all the values in that chain.
+
+    For example, write 1, read 1, cas from 1 to 2 and read 2 form one block. The operations of a block are contiguous in
+    every linearization; see `fast/unique_value_registers.py`. Block a must precede block b if and only if
+    `a.first_return < b.last_invocation`.
+    """
+
+    first_return: int
+    last_invocation: int
+    links: list[tuple[State, int]]
+    """Each value of the chain, with the first return among the operations on the values that follow it."""
+
+    def include(self, invoked: int, returned: int) -> None:
+        """Updates `first_return` and `last_invocation` to account for one more operation."""
+        self.first_return = min(self.first_return, returned)
+        self.last_invocation = max(self.last_invocation, invoked)
+
+
+def group_writes_with_their_reads(lifetimes: ValueLifetimes) -> list[ValueBlock] | None:
+    """Groups the operations of a valid history into blocks: a write, the cas chain after it, and their reads.
+
+    Returns None unless each value that an operation depends on has exactly one source: one write, or the initial value.
+
+    Indeterminate updates whose value no operation requires are left out, because a linearization need not contain them.
+    """
+    if not lifetimes.is_assignment_form:
+        return None
+    required = lifetimes.required_states()
+    init = lifetimes.model.init
+    if any(len(lifetimes.lifetime_of(state).producers) + (state == init) != 1 for state in required):
+        return None
+    replaced_by: dict[State, Op] = {}
+    roots: list[tuple[State, Op | None]] = [(init, None)]
+    for state, lifetime in lifetimes.by_state.items():
+        for op in lifetime.producers:
+            if op.returned is None and state not in required:
+                continue
+            old_state = lifetimes.effects[op.invoked].requires
+            if old_state is NOTHING:
+                roots.append((state, op))
+            elif replaced_by.setdefault(old_state, op) is not op:
+                return None  # Two cas operations replaced the same value.
+    return [_build_block(lifetimes, replaced_by, state, write) for state, write in roots]
+
+
+def _build_block(lifetimes: ValueLifetimes, replaced_by: dict[State, Op], state: State, write: Op | None) -> ValueBlock:
+    """Builds the `ValueBlock` that starts with `write`, or with the initial value if `write` is None.
+
+    The block holds the write, each cas that replaces the block's previous value, and the reads of these values. The
+    loop terminates because the caller has checked that no value is written twice.
+    """
+    block = ValueBlock(NEVER, BEFORE_ALL, [])
+    if write is None:
+        block.first_return = BEFORE_ALL
+    producer = write
+    # For each value in the cas chain, the position at which a write or read of that value first returned.
+    chain: list[tuple[State, int]] = []
+    while True:
+        members = [op for op in lifetimes.lifetime_of(state).observers if not lifetimes.is_replacement(op)]
+        if producer is not None:
+            members.append(producer)
+        first_return = NEVER
+        for op in members:
+            returned = op.returned
+            if returned is None:
+                returned = NEVER
+            first_return = min(first_return, returned)
+            block.include(op.invoked, returned)
+        chain.append((state, first_return))
+        producer = replaced_by.get(state)
+        if producer is None:
+            break
+        state = get_produced_state(lifetimes.effects[producer.invoked])
+
+    first_later_return = NEVER
+    for value, first_return in reversed(chain):
+        block.links.append((value, first_later_return))
+        first_later_return = min(first_later_return, first_return)
+    block.links.reverse()
+    return block
+
+
+def find_legal_read_values(
+    lifetimes: ValueLifetimes, blocks: Sequence[ValueBlock], invoke_position: int
+) -> tuple[list[State], list[State]]:
+    """Returns the values that an extra read could legally return, if it started at `invoke_position` and finished last.
+
+    There are two lists. The first has values that belong to `blocks` (see `ValueBlock`). The second has values that
+    only indeterminate updates produce, and that no operation has observed.
+
+    First list: adding the read to a block moves the block's last invocation to `invoke_position` or later. The other
+    operations are linearizable without the read. So by the theorem in `fast/unique_value_registers.py`, the only
+    possible new conflict is with a block that must both precede and follow the extended block. Within its block, the
+    read must also be invoked before any operation on a later value of the chain has returned.
+
+    Second list: an unobserved write can always be linearized just before the read, because the first return in its
+    block is that of the read, which comes after every invocation. An unobserved cas extends the block whose last value
+    it requires.
+    """
+    unobserved = _group_unobserved_updates(lifetimes)
+    # These values come only from indeterminate updates, and nobody has read them.
+    # Each maps to the last invocation position of its `ValueBlock`, or to BEFORE_ALL if that does not matter.
+    extra_values = {get_produced_state(lifetimes.effects[op.invoked]): BEFORE_ALL for op in unobserved.get(NOTHING, ())}
+    # A `ValueBlock` must precede the read if one of its operations returned before the read was invoked.
+    # `horizon` is the last invocation among all the blocks that must precede the read.
+    horizon = max(
+        (block.last_invocation for block in blocks if block.first_return < invoke_position), default=BEFORE_ALL
+    )
+    values: dict[State, None] = {}  # This dict serves as an ordered set.
+
+    def can_extend(block: ValueBlock, last_invocation: int) -> bool:
+        if block.first_return < horizon and block.last_invocation < horizon:
+            # With the read added, this block would have to be both before and after some other block.
+            return False
+        return not any(
+            other.first_return < last_invocation and block.first_return < other.last_invocation
+            for other in blocks
+            if other is not block
+        )
+
+    for block in blocks:
+        last_invocation = max(block.last_invocation, invoke_position)
+        if can_extend(block, last_invocation):
+            values.update(
+                dict.fromkeys(state for state, later_return in block.links if later_return >= invoke_position)
+            )
+            last_value, _ = block.links[-1]
+            derived = _find_values_reachable_by_cas(lifetimes, unobserved, last_value, last_invocation)
+            extra_values.update((state, position) for state, position in derived.items() if can_extend(block, position))
+    for state in list(extra_values):
+        if extra_values[state] == BEFORE_ALL:
+            extra_values.update(
+                dict.fromkeys(_find_values_reachable_by_cas(lifetimes, unobserved, state, BEFORE_ALL), BEFORE_ALL)
+            )
+    return list(values), [state for state in extra_values if state not in values]
+
+
+def _group_unobserved_updates(lifetimes: ValueLifetimes) -> dict[State, list[Op]]:
+    """Returns the indeterminate updates whose written value was never observed, grouped by their expected value."""
+    required = lifetimes.required_states()
+    updates: dict[State, list[Op]] = {}
+    for state, lifetime in lifetimes.by_state.items():
+        for op in lifetime.producers:
+            if op.returned is None and state not in required:
+                updates.setdefault(lifetimes.effects[op.invoked].requires, []).append(op)
+    return updates
+
+
+def _find_values_reachable_by_cas(
+    lifetimes: ValueLifetimes, unobserved: dict[State, list[Op]], last_value: State, last_invocation: int
+) -> dict[State, int]:
+    """Returns the values that a chain of timed-out cas operations could have produced, starting from `last_value`.
+
+    Only cas operations in `unobserved` are used. Each value maps to the position of the last invocation that is needed
+    to reach it, which is at least `last_invocation`. If several chains reach a value, the smallest position wins.
+    """
+    earliest: dict[State, int] = {}
+    stack = [(last_value, last_invocation)]
+    while stack:
+        state, position = stack.pop()
+        for op in unobserved.get(state, ()):
+            next_state = get_produced_state(lifetimes.effects[op.invoked])
+            next_position = max(position, op.invoked)
+            if next_position < earliest.get(next_state, NEVER):
+                earliest[next_state] = next_position
+                stack.append((next_state, next_position))
+    earliest.pop(last_value, None)
+    return earliest

@@ -1,0 +1,168 @@
+"""Provides the bytes of a history from a file, a pipe or memory, and unpacks gzip."""
+
+from __future__ import annotations
+
+import gzip
+import io
+import re
+import zlib
+from collections.abc import Iterator
+from contextlib import contextmanager
+from itertools import islice
+from pathlib import Path
+
+from ..budget import CLOCK
+from ..history import HistoryError
+from . import input_limits
+
+BLOCK_BYTES = 1 << 20
+HEAD_BYTES = 1 << 16
+GZIP_MAGIC = b"\x1f\x8b"
+_BYTE_ORDER_MARK = b"\xef\xbb\xbf"
+_WIDE_ENCODING = re.compile(
+    rb"(?P<utf_32>\xff\xfe\0\0|\0\0\xfe\xff)|(?P<utf_16>\xff\xfe|\xfe\xff)"
+    rb"|(?P<utf_16_le>[\t-~]\0)|(?P<utf_16_be>\0[\t-~])"
+)
+"""UTF-16 and UTF-32 begin with a byte order mark, or with a zero byte next to an ASCII character."""
+
+
+class Source:
+    """Bytes that can be read any number of times. All limits apply to the unpacked bytes."""
+
+    def __init__(self, data: str | Path | bytes) -> None:
+        """Takes the path of a file, or the bytes themselves. Raises `OSError` and `HistoryError`.
+
+        UTF-16 and UTF-32, as PowerShell and Excel write them, are converted to UTF-8, which all readers expect.
+        """
+        self.name = ""
+        if not isinstance(data, bytes):
+            self.name = str(data)
+            if not Path(data).is_file():
+                data = _read_pipe(Path(data))
+        self._data = data
+        self._is_gzip = False  # The flag starts as False so that gzip's magic number is read without decompression.
+        self._is_gzip = self._read_prefix(len(GZIP_MAGIC)) == GZIP_MAGIC
+        encoding_match = _WIDE_ENCODING.match(self._read_prefix(4))
+        if encoding_match is not None and encoding_match.lastgroup is not None:
+            encoding = encoding_match.lastgroup
+            try:
+                self._data = self.read_bytes().decode(encoding).encode()
+            except UnicodeDecodeError as error:
+                name = encoding.replace("_", "-").upper()
+                raise HistoryError(f"not text: it begins as {name}, but byte {error.start} does not fit") from None
+            self._is_gzip = False
+
+    def head(self) -> bytes:
+        """Returns enough of the first bytes to recognize the format."""
+        return self._read_prefix(HEAD_BYTES).removeprefix(_BYTE_ORDER_MARK)
+
+    def fits_in_head(self) -> bool:
+        return len(self._read_prefix(HEAD_BYTES + 1)) <= HEAD_BYTES
+
+    def read_bytes(self) -> bytes:
+        """Returns all bytes of a binary format."""
+        return _concatenate_chunks(self._read_chunks())
+
+    def blocks(self) -> Iterator[bytes]:
+        """Yields blocks of whole lines, without a byte order mark. The last line may lack its newline."""
+        pending: list[bytes] = []
+        for number, chunk in enumerate(self._read_text_chunks()):
+            if number == 0:
+                chunk = chunk.removeprefix(_BYTE_ORDER_MARK)
+            end = chunk.rfind(b"\n") + 1
+            if end:
+                yield b"".join([*pending, chunk[:end]])
+                pending.clear()
+            pending.append(chunk[end:])
+        if rest := b"".join(pending):
+            yield rest
+
+    def text(self, *, allow_torn_tail: bool = False) -> str:
+        """Returns all bytes as text. Raises `HistoryError` if they are not text.
+
+        With `allow_torn_tail`, an incomplete character at the end is dropped.
+        """
+        data = _concatenate_chunks(self._read_text_chunks())
+        try:
+            text = data.decode("utf-8-sig")
+        except UnicodeDecodeError as error:
+            if not (allow_torn_tail and error.reason == "unexpected end of data"):
+                line = data.count(b"\n", 0, error.start) + 1
+                raise HistoryError(
+                    f"not text: byte {data[error.start]:#04x} is not UTF-8, expected a text file in UTF-8 or UTF-16",
+                    line,
+                ) from None
+            text = data[: error.start].decode("utf-8-sig")
+        if "\r" in text and "\n" not in text:
+            text = text.replace("\r", "\n")
+        if "\0" in text:
+            raise HistoryError("not text: a zero byte, expected a text file", text.count("\n", 0, text.index("\0")) + 1)
+        return text
+
+    @contextmanager
+    def _open_decompressed(self) -> Iterator[io.BufferedIOBase]:
+        with self._open_raw() as file:
+            try:
+                if self._is_gzip:
+                    yield gzip.GzipFile(fileobj=file)
+                else:
+                    yield file
+            except (EOFError, zlib.error, gzip.BadGzipFile) as error:
+                raise HistoryError(
+                    f"the gzip data is truncated or damaged ({error}): zcat unpacks the part that is intact"
+                ) from None
+
+    def _open_raw(self) -> io.BytesIO | io.BufferedReader:
+        if isinstance(self._data, bytes):
+            return io.BytesIO(self._data)
+        return open(self._data, "rb")
+
+    def _read_prefix(self, count: int) -> bytes:
+        with self._open_decompressed() as file:
+            return file.read(count)
+
+    def _read_chunks(self) -> Iterator[bytes]:
+        with self._open_decompressed() as file:
+            while chunk := file.read(BLOCK_BYTES):
+                if len(chunk) == BLOCK_BYTES:
+                    input_limits.raise_if_read_budget_exhausted()
+                yield chunk
+
+    def _read_text_chunks(self) -> Iterator[bytes]:
+        """Yields the chunks, and raises `HistoryError` as soon as a line exceeds the limit."""
+        line_bytes = 0
+        for number, chunk in enumerate(self._read_chunks()):
+            line_end = b"\n"
+            if line_end not in chunk:
+                line_end = b"\r"
+            first_end = chunk.find(line_end)
+            if first_end < 0:
+                line_bytes += len(chunk)
+            else:
+                line_bytes += first_end
+            if line_bytes > input_limits.MAX_LINE_BYTES:
+                earlier_lines = sum(earlier_chunk.count(b"\n") for earlier_chunk in islice(self._read_chunks(), number))
+                raise input_limits.make_line_too_long_error(earlier_lines + 1)
+            if first_end >= 0:
+                line_bytes = len(chunk) - chunk.rfind(line_end) - 1
+            yield chunk
+
+
+def _concatenate_chunks(chunks: Iterator[bytes]) -> bytes:
+    buffer = io.BytesIO()  # Unlike `bytes.join`, a BytesIO never holds two copies of the data.
+    buffer.writelines(chunks)
+    return buffer.getvalue()
+
+
+def _read_pipe(path: Path) -> bytes:
+    """Buffers a file that can be read only once. This counts against the memory budget, but not the time budget."""
+    buffer = io.BytesIO()
+    CLOCK.pause()
+    try:
+        with path.open("rb") as pipe:
+            while chunk := pipe.read(BLOCK_BYTES):
+                input_limits.raise_if_over_memory_budget(buffer.tell())
+                buffer.write(chunk)
+    finally:
+        CLOCK.resume()
+    return buffer.getvalue()

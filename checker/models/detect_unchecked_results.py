@@ -1,0 +1,76 @@
+"""Finds the results and failures that a user-defined model does not check."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import islice
+
+import msgspec
+
+from ..budget import BudgetMeter
+from ..history import FAIL, OK, History, Op, freeze
+from ..report_ignored_input import Ignored
+from .ambiguous_history_interpretation import make_ignored_results_record
+from .base import Model, State
+from .update_result_meanings import parse_success_flag
+from .user_model_validation import make_smoke_test_budget_meter, strip_undeclared_fields
+
+_PROBED_OPERATIONS = 256
+
+
+def find_unused_results(history: History, model: Model, meter: BudgetMeter) -> list[Ignored]:
+    """Returns the results and failures that a user-defined model does not check, for the verdict to list as ignored."""
+    if type(model).step is Model.step:
+        return []  # The model has no `step` method, so there is no way to test which results it uses.
+    ignored = []
+    for f in sorted(_functions_that_ignore_results(history, model, meter)):
+        ignored += make_ignored_results_record(f, (op for op in history if op.f == f and _has_result(op)))
+    if type(model).observes is Model.observes:
+        failures = (op for op in history if op.type == FAIL and not op.workload)
+        ignored += make_ignored_results_record("failed operations, because the model has no observes()", failures)
+    return ignored
+
+
+def _has_result(op: Op) -> bool:
+    """Returns whether the operation returned something other than its own argument or an acknowledgement."""
+    if op.type != OK or op.result is None or freeze(op.result) == freeze(op.value):
+        return False
+    return not (isinstance(op.result, str) and parse_success_flag(op.result))
+
+
+def _functions_that_ignore_results(history: History, model: Model, meter: BudgetMeter) -> set[str]:
+    """Returns the functions whose results `step` ignores. This is tested by replaying the start of the history."""
+    operations = [strip_undeclared_fields(model, op) for op in islice(history, _PROBED_OPERATIONS)]
+    undecided = {op.f for op in operations if _has_result(op)}
+    ignoring: set[str] = set()
+    probe_meter = make_smoke_test_budget_meter(meter)
+    states: dict[object, State] = {}
+    try:
+        for op in probe_meter.iter_with_budget(operations):
+            if not undecided:
+                break
+            if op.type == FAIL:
+                continue
+            key = model.partition(op)
+            state = states.get(key, model.init)
+            after = model.step(state, op)
+            if op.f in undecided and _has_result(op):
+                if _depends_on_result(model, state, op, after):
+                    undecided.remove(op.f)
+                    ignoring.discard(op.f)
+                elif after is not None:
+                    ignoring.add(op.f)
+            if after is not None:
+                states[key] = after
+    except Exception:  # noqa: BLE001 - the check itself reports a model's errors and an exhausted budget
+        return ignoring
+    return ignoring
+
+
+def _depends_on_result(model: Model, state: State, op: Op, after: State | None) -> bool:
+    # Call `step` with fake results and see whether it notices. The fakes include null, false, true and a string.
+    other_results: Sequence[object] = (None, False, True, "\0 a result that no store returns")
+    try:
+        return any(model.step(state, msgspec.structs.replace(op, result=other)) != after for other in other_results)
+    except Exception:  # noqa: BLE001 - a step that fails on another result has looked at it
+        return True

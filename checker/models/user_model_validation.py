@@ -1,0 +1,298 @@
+"""Detects and explains mistakes in a user-defined model at run time. Built-in models have tests instead.
+
+A model that breaks the contract of `Model` would silently produce wrong verdicts. So every step that a search takes is
+checked: its return value, whether it mutated its input state, and whether it agrees with the model's declarations. The
+first few steps run twice. Different results mean that the model depends on more than the state and the operation.
+"""
+
+from __future__ import annotations
+
+import traceback
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from typing import Any
+
+import msgspec
+
+from ..budget import BudgetMeter
+from ..history import FAIL, Op, freeze
+from ..value_interning import Truth, short_repr
+from .base import NOTHING, Effect, Model, ModelError, State, needs_whole_history
+
+_PACKAGE_DIRECTORY = __file__.removesuffix("models/user_model_validation.py")
+_REPEATED_STEPS = 16
+"""The number of steps that run twice, to check that `step` is deterministic."""
+_PROBED_OPERATIONS = 256
+"""The number of operations that `smoke_test_user_model` replays before the search. Most mistakes show up at once."""
+_PROBE_TIME_DIVISOR = 20
+"""Probing takes at most 1/20 of the remaining time, because a user's `step` may be slow."""
+
+
+def is_builtin_model(model: Model) -> bool:
+    """Returns whether the model's class is defined in this package. A user's subclass of a built-in model is not."""
+    return type(model).__module__.partition(".")[0] == __name__.partition(".")[0]
+
+
+def validate_model_instance(model: Any) -> None:
+    """Raises `ModelError` if the argument is not a `Model` instance, or if it lacks a required member."""
+    if isinstance(model, type):
+        raise ModelError(f"expected a model, this is the class {model.__name__}: make one, {model.__name__}(...)")
+    if isinstance(model, str):
+        raise ModelError(f"expected a model, this is {model!r}: make_model({model!r}) makes one of this name")
+    if not isinstance(model, Model):
+        raise ModelError(f"expected a model, such as make_model('register') makes, this is {_describe_type(model)}")
+    if is_builtin_model(model):
+        return
+    name = _describe_model(model)
+    if not isinstance(model.functions, frozenset | set):
+        raise ModelError(
+            f"the functions of {name} must be a set of names, such as frozenset({{'read', 'write'}}), "
+            f"this is {_describe_type(model.functions)}"
+        )
+    if needs_whole_history(type(model)):
+        return
+    if type(model).step is Model.step:
+        raise ModelError(
+            f"{name} has no step: expected step(self, state, op), which gives the state after the operation"
+        )
+    if model.init is None:
+        raise ModelError(
+            f"the init of {name} must not be None, because step returns None for an impossible response; "
+            'use a value of your own, for example "nil" or ()'
+        )
+    _require_hashable(model.init, f"the init of {name} is")
+
+
+def get_validated_partition_key(model: Model, op: Op) -> Hashable:
+    """Calls `model.partition`. Raises `ModelError` if that fails or returns an unhashable value."""
+    try:
+        key = model.partition(op)
+    except Exception as error:
+        frame = traceback.extract_tb(error.__traceback__)[-1]
+        raise ModelError(
+            f"partition of {_describe_model(model)} failed with {type(error).__name__}: {error} "
+            f"({_describe_frame(frame)}), at {_describe_op(op)}"
+        ) from error
+    try:
+        hash(key)
+    except TypeError:
+        raise ModelError(
+            f"partition of {_describe_model(model)} must return something hashable, "
+            f"it returned {_describe_type(key)} for {_describe_op(op)}"
+        ) from None
+    return key
+
+
+def describe_exception(error: Exception) -> str:
+    """Describes an exception from a check. If the user's code is in the traceback, it names that code's last line."""
+    frames = traceback.extract_tb(error.__traceback__)
+    user_frames = [frame for frame in frames if not frame.filename.startswith(_PACKAGE_DIRECTORY)]
+    culprit = "the check"
+    frame = frames[-1]
+    if user_frames:
+        culprit = "the model"
+        frame = user_frames[-1]
+    notes = "".join(f", {note}" for note in getattr(error, "__notes__", ()))
+    return f"{culprit} failed with {type(error).__name__}: {error} ({_describe_frame(frame)}, in {frame.name}){notes}"
+
+
+def get_operation_equivalence_key(model: Model, op: Op) -> Hashable:
+    """Returns the parts of an operation that `step` may depend on. The searches treat equal signatures as
+    interchangeable.
+    """
+    error = None
+    if op.type == FAIL:
+        error = freeze(op.error)
+    parts = (op.f, freeze(op.value), freeze(op.result), op.type, error, model.identity(op))
+    if not get_declared_fields(model):
+        return parts
+    return (
+        *parts,
+        freeze(_select_declared_fields(model, op.fields)),
+        freeze(_select_declared_fields(model, op.result_fields)),
+    )
+
+
+def get_declared_fields(model: Model) -> frozenset[str] | set[str]:
+    """Returns the extra fields that a model uses. A user's model may have an attribute `fields` for another purpose."""
+    fields: object = model.fields
+    if isinstance(fields, frozenset | set):
+        return fields
+    return frozenset()
+
+
+def _select_declared_fields(model: Model, fields: Mapping[str, Any] | None) -> dict[str, Any] | None:
+    return {name: content for name, content in (fields or {}).items() if name in get_declared_fields(model)} or None
+
+
+def strip_undeclared_fields(model: Model, op: Op) -> Op:
+    """Removes the extra fields that a user-defined model does not declare.
+
+    The verdict reports these fields as ignored, so the model must not be able to use them.
+    """
+    if (op.fields is None and op.result_fields is None) or is_builtin_model(model):
+        return op
+    return msgspec.structs.replace(
+        op,
+        fields=_select_declared_fields(model, op.fields),
+        result_fields=_select_declared_fields(model, op.result_fields),
+    )
+
+
+def make_validated_step_function(model: Model) -> Callable[[State, Op], State | None]:
+    """Returns the model's `step`. For a user-defined model, it is wrapped to raise `ModelError` on a mistake."""
+    if is_builtin_model(model):
+        return model.step
+    return _StepGuard(model).step
+
+
+def smoke_test_user_model(model: Model, operations: Sequence[Op], meter: BudgetMeter) -> None:
+    """Replays the first operations on a user-defined model, and raises `ModelError` if the model makes a mistake.
+
+    Other exceptions from `step` are left to the search, which may never reach the state that causes them.
+    """
+    if is_builtin_model(model):
+        return
+    step = make_validated_step_function(model)
+    state = model.init
+    probe_meter = make_smoke_test_budget_meter(meter)
+    try:
+        for op in probe_meter.iter_with_budget(operations[:_PROBED_OPERATIONS]):
+            if op.type != FAIL or model.observes(op):
+                after = step(state, op)
+                if after is not None:
+                    state = after
+    except (ModelError, MemoryError):
+        raise
+    except Exception:  # noqa: BLE001 - an exception from the user's code, or the time for probing is up
+        return
+
+
+def make_smoke_test_budget_meter(meter: BudgetMeter) -> BudgetMeter:
+    """Returns a meter that limits the smoke test of a user-defined model to a fraction of the remaining time."""
+    seconds = meter.seconds_left()
+    if seconds is not None:
+        seconds /= _PROBE_TIME_DIVISOR
+    return meter.make_sub_meter(seconds=seconds)
+
+
+class _StepGuard:
+    """Checks each call of a user-defined model's `step`."""
+
+    def __init__(self, model: Model) -> None:
+        self._model = model
+        self._name = _describe_model(model)
+        self._step_count = 0
+        self._blind_results: dict[Hashable, State] = {}
+
+    def step(self, state: State, recorded_op: Op) -> State | None:
+        """Returns the result of the model's `step`. Raises `ModelError` if the model makes a mistake."""
+        model = self._model
+        op = strip_undeclared_fields(model, recorded_op)
+        hash_before = hash(state)
+        try:
+            after = model.step(state, op)
+        except Exception as error:
+            error.add_note(f"at {_describe_op(op)} in the state {short_repr(state)}")
+            hidden = {*(recorded_op.fields or ()), *(recorded_op.result_fields or ())} - get_declared_fields(model)
+            if hidden and isinstance(error, TypeError | KeyError | AttributeError):
+                names = ", ".join(map(repr, sorted(hidden | get_declared_fields(model))))
+                error.add_note(f"where step sees only declared fields: if it uses others, set fields = {{{names}}}")
+            raise
+        _require_hashable(after, f"for {_describe_op(op)}, step of {self._name} returned")
+        if hash(state) != hash_before:
+            raise ModelError(
+                f"step of {self._name} changed the state that it was given, at {_describe_op(op)}: "
+                "return a new state instead"
+            )
+        # A common mistake is a `step` that returns True or False for "legal" or "illegal" instead of the next state.
+        # A boolean state is accepted only if the history or the model's state contains booleans.
+        if isinstance(after, bool) and not _has_boolean((model.init, state, op.value, op.result)):
+            raise ModelError(
+                f"step of {self._name} returned {after} for {_describe_op(op)}, which is not a state: "
+                "step must return the state after the operation, or None if the response is impossible"
+            )
+        self._step_count += 1
+        if self._step_count <= _REPEATED_STEPS:
+            repeated = model.step(state, op)
+            if repeated != after:
+                raise ModelError(
+                    f"step of {self._name} gave {short_repr(after)} and then {short_repr(repeated)} "
+                    f"for {_describe_op(op)} in the state {short_repr(state)}: "
+                    "it must depend on the state and the operation alone"
+                )
+        self._check_declarations(state, op, after)
+        return after
+
+    def _check_declarations(self, state: State, op: Op, after: State | None) -> None:
+        """Raises `ModelError` if `readonly`, `blind` or `effect` contradicts this result of `step`."""
+        model = self._model
+        model_class = type(model)
+        wrong_hook = None
+        if model_class.readonly is not Model.readonly and model.readonly(op) and after is not None and after != state:
+            wrong_hook = "readonly"
+        if model_class.blind is not Model.blind and model.blind(op):
+            signature = get_operation_equivalence_key(model, op)
+            if signature not in self._blind_results:
+                self._blind_results[signature] = model.step(model.init, op)
+            if after is None or after != self._blind_results[signature]:
+                wrong_hook = "blind"
+        if model_class.effect is not Model.effect:
+            effect = model.effect(op)
+            if effect is not None and after != _apply_effect(effect, state):
+                wrong_hook = "effect"
+        if wrong_hook is not None:
+            raise ModelError(
+                f"{wrong_hook} of {self._name} contradicts step for {_describe_op(op)}: "
+                f"step makes {short_repr(after)} of the state {short_repr(state)}"
+            )
+
+
+def _apply_effect(effect: Effect, state: State) -> State | None:
+    is_legal = effect.requires is NOTHING or effect.requires == state
+    if not is_legal:
+        return None
+    if effect.produces is NOTHING:
+        return state
+    return effect.produces
+
+
+def _has_boolean(values: Any) -> bool:
+    frozen = freeze(values)
+    if isinstance(frozen, tuple):
+        return any(_has_boolean(item) for item in frozen)
+    return isinstance(frozen, Truth)
+
+
+def _require_hashable(state: Any, origin: str) -> None:
+    """Raises `ModelError` if the state is unhashable. `origin` starts the message, as in "the init of model m is"."""
+    try:
+        hash(state)
+    except TypeError:
+        raise ModelError(f"states must be hashable: {origin} {_describe_type(state)}") from None
+
+
+def _describe_frame(frame: traceback.FrameSummary) -> str:
+    file_name = frame.filename.replace("\\", "/").rpartition("/")[2]
+    return f"{file_name}, line {frame.lineno}"
+
+
+def _describe_model(model: Model) -> str:
+    return f"model {model.name or type(model).__name__}"
+
+
+def _describe_op(op: Op) -> str:
+    text = op.f
+    if op.value is not None:
+        text += f" {short_repr(op.value)}"
+    if op.result is not None and op.result != op.value:
+        text += f" -> {short_repr(op.result)}"
+    return f"{text} of process {op.process}"
+
+
+def _describe_type(value: Any) -> str:
+    if value is None:
+        return "None"
+    name = type(value).__name__
+    if name[0] in "aeiou":
+        return f"an {name}"
+    return f"a {name}"

@@ -1,0 +1,287 @@
+"""Rejects a verdict that depends on a guess, because another plausible model or meaning of a field would reverse it.
+
+For example, a history may be invalid as a FIFO queue and valid as an unordered one. If the user named no model, the
+checker reports that ambiguity instead of a verdict.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Hashable, Iterator, Mapping, Sequence
+from typing import Any
+
+import msgspec
+
+from .budget import BudgetMeter
+from .check import check
+from .formats.apply_http_status_fields import is_http_status_field_name
+from .formats.tabular.cell_parsing import is_failure_word, normalize_cell
+from .history import FAIL, INFO, OK, History, HistoryError, Op, freeze
+from .models.base import Model, ModelError
+from .models.catalog import list_alternative_models, make_model
+from .models.update_result_inference import ECHOED_AMOUNTS
+from .models.version_field_parsing import is_error_field_set
+from .report_ignored_input import IgnoredKind
+from .verdict import INVALID, UNKNOWN, VALID, Verdict
+
+_OBJECT_WORDS = frozenset(
+    [
+        "account",
+        "bucket",
+        "collection",
+        "database",
+        "db",
+        "document",
+        "file",
+        "filename",
+        "generation",
+        "incarnation",
+        "k",
+        "key",
+        "keyspace",
+        "lock",
+        "mutex",
+        "namespace",
+        "object",
+        "partition",
+        "path",
+        "queue",
+        "resource",
+        "shard",
+        "table",
+        "tenant",
+        "topic",
+    ]
+)
+"""A field with one of these words in its name usually identifies the object that an operation acts on."""
+_DETAIL_WORDS = frozenset(
+    [
+        "attempt",
+        "attempts",
+        "bytes",
+        "client",
+        "code",
+        "comment",
+        "duration",
+        "elapsed",
+        "error",
+        "etag",
+        "host",
+        "i",
+        "index",
+        "latency",
+        "leader",
+        "length",
+        "match",
+        "message",
+        "ms",
+        "node",
+        "note",
+        "ns",
+        "ok",
+        "op",
+        "outcome",
+        "process",
+        "region",
+        "remark",
+        "remarks",
+        "replica",
+        "result",
+        "retries",
+        "retry",
+        "rev",
+        "revision",
+        "server",
+        "session",
+        "size",
+        "status",
+        "success",
+        "term",
+        "thread",
+        "time",
+        "timeout",
+        "timestamp",
+        "tries",
+        "us",
+        "value",
+        "version",
+        "worker",
+        "workload",
+        "zone",
+    ]
+)
+"""A field with one of these words in its name describes the call or its response, and never the object."""
+_STATUS_FIELDS = frozenset({"ok", "success", "succeeded", "successful", "code"})
+_ERROR_FIELDS = frozenset({"err", "error", "exception"})
+_STRICTER_MODELS = {"mutex": ("owner-lock",)}
+"""For a model that may be guessed, the common models that have the same operations but allow less."""
+
+
+def reject_if_ignored_field_changes_verdict(
+    history: History, model: Model, meter: BudgetMeter, verdict: Verdict
+) -> None:
+    """Raises `HistoryError` if a field that the check ignored could plausibly reverse the verdict.
+
+    For example, the field could be the real key of each operation, or say that the operation failed.
+    """
+    if verdict.verdict == UNKNOWN:
+        return
+    for ignored in verdict.ignored:
+        if ignored.kind == IgnoredKind.FIELD:
+            _reject_possible_key_field(history, ignored.name, model, meter, verdict)
+            _reject_possible_status_field(history, ignored.name, model, meter, verdict)
+
+
+def _reject_possible_key_field(history: History, name: str, model: Model, meter: BudgetMeter, verdict: Verdict) -> None:
+    if not _may_identify_objects(history, name, verdict):
+        return
+    if not _has_opposite_verdict(_add_field_to_keys(history, name), model, meter, verdict):
+        return
+    remedy = "join it with 'key', such as t1/x,"
+    if history.operations[0].key is None:
+        remedy = "name it 'key'"
+    raise HistoryError(
+        f"the history is {_opposite_verdict(verdict)} if {name!r} tells objects apart, and {verdict.verdict} if it "
+        f"does not: {remedy} if it does, otherwise remove it{_format_explanation_suffix(verdict, 'Without it')}"
+    )
+
+
+def _reject_possible_status_field(
+    history: History, name: str, model: Model, meter: BudgetMeter, verdict: Verdict
+) -> None:
+    failures = _find_ops_with_failure_status(history, name)
+    if failures and _has_opposite_verdict(_mark_as_failed(history, failures), model, meter, verdict):
+        first = failures[0]
+        raise HistoryError(
+            f"this {first.f} is recorded as ok, but its field {name!r} is {_get_field_value(first, name)!r}. The "
+            "history "
+            f"is {_opposite_verdict(verdict)} if such operations failed, and {verdict.verdict} if they succeeded: "
+            "record them as fail (they certainly did nothing) or info (the outcome is unknown), or remove the field",
+            first.line,
+        )
+
+
+def reject_if_other_model_changes_verdict(
+    history: History, verdict: Verdict, meter: BudgetMeter, init: Any = None, options: Mapping[str, Any] | None = None
+) -> None:
+    """Raises `ModelError` if the verdict's model was guessed, and another likely model gives the opposite verdict."""
+    for name in _list_competing_models(history, verdict):
+        try:
+            other = make_model(name, init, **(options or {}))
+        except ModelError:  # The initial value or an option rules this model out.
+            continue
+        if _has_opposite_verdict(history, other, meter, verdict):
+            raise ModelError(
+                f"the history is {verdict.verdict} for model {verdict.model} and {_opposite_verdict(verdict)} for "
+                f"model {name}, and nothing in it shows which one is meant: choose with --model"
+                f"{_format_explanation_suffix(verdict, f'For {verdict.model}')}"
+            )
+
+
+def reject_if_counter_results_are_ambiguous(
+    history: History, verdict: Verdict, meter: BudgetMeter, init: Any = None, options: Mapping[str, Any] | None = None
+) -> None:
+    """Raises `ModelError` if a counter's history is valid only because the results of its adds were ignored.
+
+    Suppose that add(1) returned 1. The checker normally ignores this result, because Jepsen copies the argument into
+    each completion. But if the history has a separate field for results, the 1 may be the counter's new value.
+    """
+    if verdict.verdict != VALID or verdict.model != "counter" or not history.has_separate_results:
+        return
+    if "meaning" in (options or {}) or all(ignored.name != ECHOED_AMOUNTS for ignored in verdict.ignored):
+        return
+    if _has_opposite_verdict(history, make_model(verdict.model, init, meaning="add=new"), meter, verdict):
+        raise ModelError(
+            "the history is invalid if add returns the new value, and valid if its results only repeat the amount: "
+            "choose with --meaning add=new or --meaning add=ignored"
+        )
+
+
+def _list_competing_models(history: History, verdict: Verdict) -> Sequence[str]:
+    if verdict.verdict == INVALID:
+        return list_alternative_models(verdict.model, history)
+    stricter = _STRICTER_MODELS.get(verdict.model, ())
+    # The stricter lock model identifies the holder by process ID. That fails after a timeout, which changes the ID.
+    if verdict.verdict == UNKNOWN or not stricter or any(op.type == INFO for op in history):
+        return ()
+    return stricter
+
+
+def _has_opposite_verdict(history: History, model: Model, meter: BudgetMeter, verdict: Verdict) -> bool:
+    try:
+        return check(history, model, meter.make_sub_meter().budget).verdict == _opposite_verdict(verdict)
+    except (HistoryError, ModelError):  # The history makes no sense under this interpretation.
+        return False
+
+
+def _opposite_verdict(verdict: Verdict) -> str:
+    if verdict.verdict == INVALID:
+        return VALID
+    return INVALID
+
+
+def _format_explanation_suffix(verdict: Verdict, introduction: str) -> str:
+    if verdict.verdict != INVALID:
+        return ""
+    return f". {introduction}: {verdict.explanation or verdict.reason}"
+
+
+def _get_field_value(op: Op, name: str) -> Any:
+    if name == "error" and op.error is not None:
+        return op.error
+    return (op.result_fields or {}).get(name, (op.fields or {}).get(name))
+
+
+def _split_name_into_words(name: str) -> Iterator[str]:
+    """Splits a snake_case, kebab-case or camelCase name into lowercase words."""
+    return map(str.lower, re.findall(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])", name))
+
+
+def _may_identify_objects(history: History, name: str, verdict: Verdict) -> bool:
+    """Checks whether an ignored field, such as "account", could be the real key of the operations.
+
+    Splitting a valid history by an arbitrary field nearly always makes it invalid. So for a valid history, the field's
+    name must look like the name of a key.
+
+    Splitting an invalid history rarely makes it valid by accident. So there it is enough that the field's values
+    repeat.
+    """
+    words = set(_split_name_into_words(name))
+    has_key_like_name = not words.isdisjoint(_OBJECT_WORDS)
+    if not words.isdisjoint(_DETAIL_WORDS) or (verdict.verdict == VALID and not has_key_like_name):
+        return False
+    values: set[Hashable] = set()
+    for op in history:
+        value = (op.fields or {}).get(name)
+        if value is None:
+            return False
+        values.add(freeze(value))
+    return len(values) > 1 and (has_key_like_name or len(values) < len(history))
+
+
+def _add_field_to_keys(history: History, name: str) -> History:
+    """Returns a copy of the history in which the value of a field is part of each key."""
+    return History(msgspec.structs.replace(op, key=(op.key, freeze((op.fields or {})[name]))) for op in history)
+
+
+def _find_ops_with_failure_status(history: History, name: str) -> list[Op]:
+    """Returns the operations that are marked `ok` although their field `name` reports a failure.
+
+    An example is an operation with `"success": false`.
+    """
+    if normalize_cell(name) in _ERROR_FIELDS:
+        return [op for op in history if op.type == OK and is_error_field_set(_get_field_value(op, name))]
+    if normalize_cell(name) in _STATUS_FIELDS or is_http_status_field_name(name):
+        return [op for op in history if op.type == OK and _is_bad_status(_get_field_value(op, name))]
+    return []
+
+
+def _is_bad_status(content: Any) -> bool:
+    # Status 404 is not an error here, because it reports that the key is missing.
+    is_http_error = isinstance(content, int) and 400 <= content < 600 and content != 404
+    return content is False or is_http_error or is_failure_word(content)
+
+
+def _mark_as_failed(history: History, failures: Sequence[Op]) -> History:
+    failed = {op.invoked: msgspec.structs.replace(op, type=FAIL, result=None, error=None) for op in failures}
+    return History(failed.get(op.invoked, op) for op in history)

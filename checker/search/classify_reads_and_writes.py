@@ -1,0 +1,88 @@
+"""Infers how each operation of a model with few states behaves, by trying every operation in every state.
+
+For example, this finds out which operations are read-only, and which ones overwrite any state.
+
+This lets a model that only defines `step` use the same reductions as one that declares readers, blind writes and
+effects.
+"""
+
+from __future__ import annotations
+
+import numpy as np
+
+from ..budget import BudgetMeter, OutOfBudgetError
+from .encode_operations_as_arrays import NONE, Int64Array, ProblemArrays
+from .encode_operations_as_integers import ILLEGAL, OpKind, Transitions
+
+MAX_STEP_CALLS = 1 << 14
+"""Inference calls the model's `step` at most this often, which takes a few hundredths of a second."""
+_BASE_STEP_CALLS = 256
+_STEP_CALLS_PER_OP = 4
+"""A small problem has a lower limit: `_BASE_STEP_CALLS` plus this many calls per operation."""
+_TIME_DIVISOR = 20
+"""A model's `step` may be slow, so inference gets only the remaining time divided by this number."""
+
+
+def infer_operation_effects(arrays: ProblemArrays, transitions: Transitions, meter: BudgetMeter) -> ProblemArrays:
+    """Works out which operations are reads, blind writes or other updates, by trying each one in every state.
+
+    Where possible, this also finds the one state that an operation requires and the one that it produces.
+
+    Returns the problem unchanged if the model has too many states.
+
+    The inference is sound because it tries every state that operations of these classes can reach from the initial
+    state, in any order and any number of times. No search can reach another state, so a property of all these states
+    holds wherever a reduction relies on it. A table that is filled lazily during a search has gaps and cannot give this
+    guarantee.
+    """
+    next_states = _explore_all_states(arrays, transitions, meter)
+    if next_states is None:
+        return arrays
+    state_count = len(next_states)
+    is_legal = next_states != ILLEGAL
+    # The following arrays have one entry per class of interchangeable operations.
+    is_reader = (~is_legal | (next_states == np.arange(state_count)[:, None])).all(axis=0)
+    result_state = next_states.max(axis=0, initial=ILLEGAL)
+    has_one_result = (~is_legal | (next_states == result_state)).all(axis=0)
+    legal_count = is_legal.sum(axis=0)
+    is_always_legal = legal_count == state_count
+    is_blind = has_one_result & is_always_legal & ~is_reader
+    class_kinds = np.where(is_reader, OpKind.READER, np.where(is_blind, OpKind.BLIND, OpKind.OTHER)).astype(np.int8)
+    kinds = class_kinds[arrays.classes]
+    is_assignment = (is_reader | has_one_result) & ((legal_count <= 1) | is_always_legal)
+    if not is_assignment.all():
+        return arrays._replace(kinds=kinds)
+    # Some operations are illegal in every state. To encode that, they require a dummy state that never occurs.
+    unreachable_state = state_count
+    only_legal_state = np.where(legal_count == 1, is_legal.argmax(axis=0), unreachable_state)
+    requires = np.where(is_always_legal, NONE, only_legal_state)
+    produces = np.where(is_reader, NONE, result_state)
+    return arrays._replace(
+        kinds=kinds,
+        requires=requires[arrays.classes],
+        produces=produces[arrays.classes],
+        state_count=state_count + 1,
+        table_classes=None,
+    )
+
+
+def _explore_all_states(arrays: ProblemArrays, transitions: Transitions, meter: BudgetMeter) -> Int64Array | None:
+    """Returns the complete transition matrix, indexed by (state, class), or None if that is too expensive."""
+    class_count = int(arrays.classes.max(initial=-1)) + 1
+    max_calls = min(MAX_STEP_CALLS, _BASE_STEP_CALLS + _STEP_CALLS_PER_OP * len(arrays.rows))
+    seconds = meter.seconds_left()
+    if seconds is not None:
+        seconds /= _TIME_DIVISOR
+    inference_meter = meter.make_sub_meter(seconds=seconds)
+    rows: list[list[int]] = []
+    while len(rows) < len(transitions.states):  # Each step may discover a new state.
+        if len(transitions.states) * class_count > max_calls:
+            return None
+        state = len(rows)
+        try:
+            rows.append(
+                [transitions.step(state, op_class) for op_class in inference_meter.iter_with_budget(range(class_count))]
+            )
+        except OutOfBudgetError:
+            return None
+    return np.array(rows, np.int64)

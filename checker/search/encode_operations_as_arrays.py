@@ -1,0 +1,424 @@
+"""Encodes one object's operations as NumPy arrays and its model as a transition table, for the compiled searches.
+
+This module does not import numba, so it is cheap to load. `encode_operations_as_integers.py` defines the terms that are
+used here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+import numpy as np
+import numpy.typing as npt
+
+from ..budget import BudgetMeter
+from ..history import Op
+from ..history_columns import FAIL_CODE, Columns
+from ..models.base import NOTHING, Model, State, is_optimized_override_safe_to_use
+from ..models.user_model_validation import get_declared_fields
+from ..split_history import SelectedOperations
+from .encode_operations_as_integers import NEVER, OpKind, Problem, Transitions, can_affect_verdict, classify_operation
+
+Int64Array = npt.NDArray[np.int64]
+Int32Array = npt.NDArray[np.int32]
+Int8Array = npt.NDArray[np.int8]
+BoolArray = npt.NDArray[np.bool_]
+
+NONE = -1
+"""Means "no state" in `requires` and `produces`, and "illegal" in a transition table (as `ILLEGAL` does)."""
+UNKNOWN = -2
+"""Marks a cell of a transition table that has not been computed yet."""
+SLOT_COUNT = 62
+"""The maximum number of open operations in a compiled search.
+
+Each open operation occupies a slot, which is one bit of an int64. The sign bit and one spare bit are not used.
+"""
+MAX_DENSE_CELLS = 1 << 22
+"""The size limit of a dense transition table (16 MiB). A larger table becomes a hash table of the computed cells."""
+HASH_MULTIPLIER = -7046029254386353131
+"""The multiplier of Fibonacci hashing: 2^64 divided by the golden ratio, as a signed 64-bit integer."""
+EMPTY_KEY = -1
+"""Marks a free bucket of a transition table that is stored as a hash table."""
+
+_MAX_STATES_PER_OP = 4
+"""Up to this many states per operation, arrays that are indexed by state are not worth compacting."""
+_MAX_CLASSES_FOR_ROW_FILL = 64
+"""Up to this many classes, all transitions of a state are computed at once, to save stopping the kernel for each."""
+_INITIAL_TABLE_ROWS = 64
+
+
+class ProblemArrays(NamedTuple):
+    """Holds the operations on one object as parallel arrays. An operation is identified by its index in the arrays.
+
+    Operations that cannot affect the verdict, such as failed writes and timed-out reads, are not included.
+
+    Register-like operations are described by two arrays, which is called the assignment form. An operation is legal
+    only in the state `requires`, and leads to the state `produces`. For example, cas(1, 2) requires 1 and produces 2. A
+    write requires NONE, which means any state. A read produces NONE, which means no change.
+
+    For other models these two arrays are meaningless, and transitions are looked up by class in a `TransitionTable`.
+    """
+
+    requires: Int64Array
+    produces: Int64Array
+    kinds: Int8Array  # The entries are values of `OpKind`.
+    invoked: Int64Array  # The entries are the positions of the invocations in the history.
+    returned: Int64Array  # The entries are the positions of the returns, or NEVER for an indeterminate operation.
+    initial_state: int
+    state_count: int  # This count is meaningful only if `has_assignment_form` is true.
+    rows: Int64Array  # Each operation's row in the history's columns, or its index in the source `Problem`.
+    # For each operation, its column in the table of state transitions.
+    # None for register-like models, which need no table.
+    table_classes: Int64Array | None = None
+
+    @property
+    def has_assignment_form(self) -> bool:
+        """True if the operations are register-like: each requires at most one state and produces at most one state."""
+        return self.table_classes is None
+
+    @property
+    def classes(self) -> Int64Array:
+        """Returns a class number for each operation, such that interchangeable operations share a number.
+
+        The numbers start at 0. The result is not cached.
+        """
+        if self.table_classes is not None:
+            return self.table_classes
+        # Number the distinct operations: first the writes, then the reads, then the compare-and-sets.
+        sparse_classes = np.where(self.requires == NONE, self.produces + 1, self.state_count + 1 + self.requires)
+        cas_ops = np.flatnonzero((self.requires != NONE) & (self.produces != NONE))
+        state_pairs = self.requires[cas_ops] * self.state_count + self.produces[cas_ops]
+        if self.state_count * self.state_count > _MAX_STATES_PER_OP * len(sparse_classes):
+            _, state_pairs = np.unique(state_pairs, return_inverse=True)
+        sparse_classes[cas_ops] = 2 * self.state_count + 1 + state_pairs
+        is_used = np.zeros(sparse_classes.max(initial=0) + 1, np.int64)
+        is_used[sparse_classes] = 1
+        dense_classes: Int64Array = (np.cumsum(is_used) - 1)[sparse_classes]
+        return dense_classes
+
+    def select(self, indices: Int64Array, returned: Int64Array) -> ProblemArrays:
+        """Returns a copy with only the operations at `indices`. The model's states keep their numbers.
+
+        The copy gets the return positions `returned[indices]`.
+        """
+        assert self.has_assignment_form
+        return self._replace(
+            requires=self.requires[indices],
+            produces=self.produces[indices],
+            kinds=self.kinds[indices],
+            invoked=self.invoked[indices],
+            returned=returned[indices],
+            rows=self.rows[indices],
+        )
+
+
+def build_register_search_arrays(
+    requires: Int64Array,
+    produces: Int64Array,
+    invoked: Int64Array,
+    returned: Int64Array,
+    *,
+    initial_state: int,
+    state_count: int,
+    rows: Int64Array,
+) -> ProblemArrays:
+    """Builds the search's input arrays from the state that each operation requires and the state that it produces.
+
+    An operation that leaves the state unchanged counts as a read.
+    """
+    is_reader = (produces == NONE) | (produces == requires)
+    update_kinds = np.where(requires == NONE, OpKind.BLIND, OpKind.OTHER)
+    kinds = np.where(is_reader, OpKind.READER, update_kinds).astype(np.int8)
+    produces = np.where(is_reader, NONE, produces)
+    return ProblemArrays(requires, produces, kinds, invoked, returned, initial_state, state_count, rows)
+
+
+def encode_register_history_as_arrays(model: Model, columns: Columns) -> ProblemArrays | None:
+    """Encodes each operation of a history as the state that it requires and the state that it produces.
+
+    For example, cas(1, 2) requires 1 and produces 2. Returns None if the model is not register-like, so that
+    `model.assignment` cannot describe the operations in this way.
+
+    The `rows` of the result are rows of `columns`.
+    """
+    if not is_optimized_override_safe_to_use(
+        type(model), "assignment", {"step", "effect", "readonly", "blind", "observes"}
+    ):
+        return None
+    assignment = model.assignment(columns)
+    if assignment is None:
+        return None
+    is_reader = (assignment.produces == NONE) | (assignment.produces == assignment.requires)
+    rows = np.flatnonzero(assignment.matters & ~(is_reader & (columns.returned == NEVER)))
+    requires, produces = assignment.requires[rows], assignment.produces[rows]
+    initial_state, state_count = assignment.initial, assignment.states
+    if state_count > _MAX_STATES_PER_OP * len(rows):
+        # The state numbers cover the values of all keys. Renumber the few that this key uses, to save memory.
+        initial_state, state_count = renumber_states(requires, produces, initial_state)
+    invoked, returned = columns.invoked[rows], columns.returned[rows]
+    return build_register_search_arrays(
+        requires, produces, invoked, returned, initial_state=initial_state, state_count=state_count, rows=rows
+    )
+
+
+def renumber_states(requires: Int64Array, produces: Int64Array, initial_state: int) -> tuple[int, int]:
+    """Renumbers the states in `requires` and `produces` as 0, 1, 2, ..., in place.
+
+    Returns the new number of the initial state, and the number of states.
+    """
+    used_states = np.unique(np.concatenate([[initial_state], requires, produces]))
+    used_states = used_states[used_states != NONE]
+    for column in (requires, produces):
+        has_state = column != NONE
+        column[has_state] = np.searchsorted(used_states, column[has_state])
+    return int(np.searchsorted(used_states, initial_state)), len(used_states)
+
+
+def encode_columns_by_operation_class(
+    model: Model, operations: SelectedOperations, meter: BudgetMeter | None
+) -> tuple[ProblemArrays, Transitions] | None:
+    """Encodes a history for a model that is not register-like, by numbering the classes of interchangeable operations.
+
+    Returns None if this method does not apply to the model.
+
+    Equal rows are grouped first, so that the model is called once per group instead of once per operation. The `rows`
+    of the result are indices into `operations`.
+    """
+    if any(getattr(type(model), name, None) is not getattr(Model, name, None) for name in ("effect", "identity")):
+        return None
+    columns = operations.columns
+    if get_declared_fields(model) and (columns.fields is not None or columns.result_fields is not None):
+        return None  # The grouping below ignores extra fields, but this model reads them.
+    errors = np.where(columns.type == FAIL_CODE, columns.error, 0)
+    key_columns = [columns.f, columns.type.astype(np.int64), columns.value, columns.result, errors]
+    first_rows, groups = _group_equal_rows(key_columns)
+    representatives = operations.operations_at(first_rows)
+    is_relevant = np.array([can_affect_verdict(model, op) for op in representatives], np.bool_)
+    rows = np.flatnonzero(is_relevant[groups])
+    transitions = Transitions(model, meter)
+    class_of_group = np.zeros(len(representatives), np.int64)
+    for group in np.unique(groups[rows]).tolist():
+        class_of_group[group] = transitions.class_of(representatives[group], None)
+    kind_of_group = np.array([classify_operation(model, op) for op in representatives], np.int8)
+    no_states = np.full(len(rows), NONE, np.int64)
+    arrays = ProblemArrays(
+        requires=no_states,
+        produces=no_states,
+        kinds=kind_of_group[groups[rows]],
+        invoked=columns.invoked[rows],
+        returned=columns.returned[rows],
+        initial_state=0,
+        state_count=1,
+        rows=rows,
+        table_classes=class_of_group[groups[rows]],
+    )
+    return arrays, transitions
+
+
+def _group_equal_rows(columns: list[Int64Array]) -> tuple[Int64Array, Int64Array]:
+    """Groups the rows that are equal in all columns. Returns the first row of each group and the group of each row."""
+    row_keys = np.zeros(len(columns[0]), np.int64)
+    for column in columns:
+        radix = int(column.max(initial=0)) + 1
+        # Each row's columns are combined into one integer. Renumber these integers before they overflow 64 bits.
+        if int(row_keys.max(initial=0)) >= (1 << 62) // radix:
+            row_keys = np.unique(row_keys, return_inverse=True)[1]
+        row_keys = row_keys * radix + column
+    _, first_rows, groups = np.unique(row_keys, return_index=True, return_inverse=True)
+    return first_rows, groups
+
+
+def convert_problem_lists_to_arrays(problem: Problem) -> ProblemArrays:
+    """Converts a `Problem`, which holds Python lists, to NumPy arrays for the compiled searches.
+
+    The `rows` of the result are the problem's operation indices. If the result is not in assignment form, a search also
+    needs a `TransitionTable` over `problem.transitions`.
+    """
+    rows = np.arange(len(problem))
+    invoked = np.array(problem.invoked, np.int64)
+    returned = np.array(problem.returned, np.int64)
+    if None in problem.effects:
+        no_states = np.full(len(rows), NONE, np.int64)
+        return ProblemArrays(
+            requires=no_states,
+            produces=no_states,
+            kinds=np.array(problem.kinds, np.int8),
+            invoked=invoked,
+            returned=returned,
+            initial_state=0,
+            state_count=1,
+            rows=rows,
+            table_classes=np.array(problem.classes, np.int64),
+        )
+    numbers: dict[State, int] = {NOTHING: NONE, problem.model.init: 0}
+    effects = [effect for effect in problem.effects if effect]
+    requires = np.array([numbers.setdefault(effect.requires, len(numbers) - 1) for effect in effects], np.int64)
+    produces = np.array([numbers.setdefault(effect.produces, len(numbers) - 1) for effect in effects], np.int64)
+    return build_register_search_arrays(
+        requires, produces, invoked, returned, initial_state=0, state_count=len(numbers) - 1, rows=rows
+    )
+
+
+def encode_problem_as_arrays(
+    problem: Problem, *, large: bool = True
+) -> tuple[ProblemArrays, Transitions | None, Callable[[Int64Array], tuple[Op, ...]]]:
+    """Converts the operations on one object to NumPy arrays for the compiled searches.
+
+    Returns three things: the arrays, the model's state transitions, and a function that turns row numbers back into
+    operations. The transitions are None for a register-like model.
+
+    If `large` is true, equal rows are grouped first. For a large history that is cheaper than creating every `Op`.
+    """
+    operations = problem.input_operations
+    if isinstance(operations, SelectedOperations):
+        arrays = encode_register_history_as_arrays(problem.model, operations.columns)
+        if arrays is not None:
+            return arrays, None, operations.operations_at
+        if large:
+            encoding = encode_columns_by_operation_class(problem.model, operations, problem.meter)
+            if encoding is not None:
+                return *encoding, operations.operations_at
+
+    def operations_at(rows: Int64Array) -> tuple[Op, ...]:
+        return problem.operations_at(rows.tolist())
+
+    arrays = convert_problem_lists_to_arrays(problem)
+    if arrays.has_assignment_form:
+        return arrays, None, operations_at
+    return arrays, problem.transitions, operations_at
+
+
+def encode_events(arrays: ProblemArrays) -> Int32Array:
+    """Returns the events in order: 2 * index for an operation's invocation, and 2 * index + 1 for its return.
+
+    At equal positions, invocations come before returns.
+    """
+    op_count = len(arrays.invoked)
+    completed = np.flatnonzero(arrays.returned != NEVER)
+    index_bits = max(1, op_count.bit_length())
+    # Each event is packed into one integer as (position, is_return, index), so that a plain sort orders the events.
+    packed = np.concatenate(
+        [
+            (arrays.invoked << (index_bits + 1)) | np.arange(op_count),
+            (arrays.returned[completed] << (index_bits + 1)) | (1 << index_bits) | completed,
+        ]
+    )
+    packed.sort()
+    codes: Int32Array = (((packed & ((1 << index_bits) - 1)) << 1) | ((packed >> index_bits) & 1)).astype(np.int32)
+    return codes
+
+
+class OrderFound(NamedTuple):
+    """Reports that the operations are linearizable. `order` holds the indices of a linearization, if requested."""
+
+    order: Int64Array | None = None
+
+
+class Refuted(NamedTuple):
+    """Reports that no linearization exists. `evidence` holds the indices of operations that prove it, if known."""
+
+    evidence: tuple[int, ...] = ()
+
+
+class StepArrays(NamedTuple):
+    """Holds the model's state transitions as arrays, which compiled code reads with `numba_helpers.look_up_next_state`.
+
+    For a register-like model, `requires` and `produces` hold the state before and after each class of operations, and
+    `cells` is empty. For other models those two arrays are empty, and the remaining fields are those of a
+    `TransitionTable`.
+    """
+
+    requires: Int64Array
+    produces: Int64Array
+    cells: Int32Array
+    keys: Int64Array
+    width: int
+
+
+def build_transition_arrays(
+    arrays: ProblemArrays, table: TransitionTable | None, classes: Int64Array | Int32Array
+) -> StepArrays:
+    """Packs the model's state transitions into arrays for the compiled searches. Call it again after each `table.fill`.
+
+    `table` is None for a register-like model, which needs no table. `classes` holds the class of each operation.
+    """
+    if table is not None:
+        empty = np.zeros(0, np.int64)
+        return StepArrays(empty, empty, table.cells, table.keys, table.width)
+    requires, produces = np.full((2, int(classes.max(initial=0)) + 1), NONE, np.int64)
+    requires[classes] = arrays.requires
+    produces[classes] = arrays.produces
+    return StepArrays(requires, produces, np.zeros(0, np.int32), np.zeros(0, np.int64), 1)
+
+
+class TransitionTable:
+    """Caches the model's state transitions in arrays that compiled code can read. The table is filled on demand.
+
+    Register-like models (those in assignment form) need no such table.
+
+    The key of a transition is `state * width + class`. A dense table stores the next state in `cells[key]`, and `keys`
+    is empty. A table that grows too large becomes a hash table with linear probing over `keys` and `cells`.
+    `numba_helpers.look_up_next_state` reads both layouts.
+
+    A kernel that reads an UNKNOWN cell stops without changing anything and reports the state and the class. Its caller
+    then calls `fill` and resumes the kernel. `fill` may replace `cells` and `keys`, so they must be fetched again.
+    """
+
+    def __init__(self, transitions: Transitions, class_count: int) -> None:
+        self._transitions = transitions
+        self.width = max(1, class_count)
+        self.keys: Int64Array = np.zeros(0, np.int64)
+        self.cells: Int32Array = np.full(self.width * _INITIAL_TABLE_ROWS, UNKNOWN, np.int32)
+        self._entry_count = 0
+        if len(self.cells) > MAX_DENSE_CELLS:
+            self._rebuild_hash_table({})
+
+    @property
+    def size_bytes(self) -> int:
+        """Estimates the memory that the table and the model's states occupy."""
+        return self.cells.nbytes + self.keys.nbytes + self._transitions.size_bytes
+
+    def fill(self, state: int, missing_class: int) -> None:
+        """Asks the model for a state transition that is not cached yet, and stores it.
+
+        If there are few classes of operations, this computes the transitions of all of them from that state.
+        """
+        classes: Sequence[int] = (missing_class,)
+        if self.width <= _MAX_CLASSES_FOR_ROW_FILL and not len(self.keys):
+            classes = range(self.width)
+        for op_class in classes:
+            self._store_transition(state * self.width + op_class, self._transitions.step(state, op_class))
+
+    def _store_transition(self, key: int, next_state: int) -> None:
+        if not len(self.keys):
+            while key >= len(self.cells) and 2 * len(self.cells) <= MAX_DENSE_CELLS:
+                self.cells = np.concatenate([self.cells, np.full_like(self.cells, UNKNOWN)])
+            if key < len(self.cells):
+                self.cells[key] = next_state
+                return
+            known = np.flatnonzero(self.cells != UNKNOWN)
+            self._rebuild_hash_table(dict(zip(known.tolist(), self.cells[known].tolist(), strict=True)))
+        elif 2 * (self._entry_count + 1) > len(self.keys):
+            known = np.flatnonzero(self.keys != EMPTY_KEY)
+            self._rebuild_hash_table(dict(zip(self.keys[known].tolist(), self.cells[known].tolist(), strict=True)))
+        self._insert_into_hash_table(key, next_state)
+
+    def _rebuild_hash_table(self, entries: dict[int, int]) -> None:
+        size = 1 << max(10, (4 * len(entries)).bit_length())
+        self.keys = np.full(size, EMPTY_KEY, np.int64)
+        self.cells = np.full(size, UNKNOWN, np.int32)
+        self._entry_count = 0
+        for key, next_state in entries.items():
+            self._insert_into_hash_table(key, next_state)
+
+    def _insert_into_hash_table(self, key: int, next_state: int) -> None:
+        size = len(self.keys)
+        product = (key * HASH_MULTIPLIER) % (1 << 64)  # The hash must be the same as that of `numba_helpers.hash_int`.
+        bucket = (product ^ (product >> 32)) % size
+        while self.keys[bucket] not in {EMPTY_KEY, key}:
+            bucket = (bucket + 1) % size
+        if self.keys[bucket] == EMPTY_KEY:
+            self._entry_count += 1
+        self.keys[bucket] = key
+        self.cells[bucket] = next_state

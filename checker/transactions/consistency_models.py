@@ -1,0 +1,238 @@
+"""Defines which anomalies rule out which consistency models, and which models imply which others.
+
+The names of the models and the implications between them are Elle's. The models come from:
+
+- Adya, "Weak Consistency" (1999): PL-1 to PL-3, cursor stability, the consistent views, and snapshot isolation.
+- Bailis et al., "Highly Available Transactions" (VLDB 2013).
+- Cerone et al., "A Framework for Transactional Consistency Models with Atomic Visibility" (CONCUR 2015).
+- Daudjee & Salem, "Lazy Database Replication with Snapshot Isolation" (VLDB 2006): the session and real-time variants.
+"""
+
+from __future__ import annotations
+
+import difflib
+from collections.abc import Iterable, Mapping
+from functools import cache
+from typing import NamedTuple
+
+from ..explain.rules import LOST_WRITE
+from ..models.base import ModelError
+from .version_order_constraints import G2_ITEM, G_NONADJACENT, G_SINGLE, PROCESS_SUFFIX, REALTIME_SUFFIX
+
+STRICT = "strict-serializable"
+SUFFIXES = ("", PROCESS_SUFFIX, REALTIME_SUFFIX)
+SERIALIZABLE_BY_SUFFIX = {"": "serializable", PROCESS_SUFFIX: "strong-session-serializable", REALTIME_SUFFIX: STRICT}
+"""The models that forbid every cycle, by the kind of edges that they add to the dependencies."""
+CYCLE_KINDS = ("G0", "G1c", "G-single", "G-nonadjacent", "G2-item")
+
+# The next anomalies are searched for (in `visibility_anomalies.py`) only if no dependency cycle decides the verdict.
+OBSERVED_TXN_VANISHES = "observed-transaction-vanishes"
+FRACTURED_READ = "fractured-read"
+G_MONOTONIC = "G-monotonic"
+CAUSALITY_VIOLATION = "causality-violation"
+LONG_FORK = "long-fork"
+G_UPDATE = "G-update"
+
+WEAKER_MODELS: dict[str, tuple[str, ...]] = {
+    STRICT: ("strong-session-serializable", "strong-snapshot-isolation"),
+    "strong-session-serializable": ("serializable", "strong-session-snapshot-isolation"),
+    "strong-snapshot-isolation": ("strong-session-snapshot-isolation", "strong-read-committed"),
+    "strong-session-snapshot-isolation": ("snapshot-isolation", "strong-session-read-committed"),
+    "strong-read-committed": ("strong-session-read-committed", "strong-read-uncommitted"),
+    "strong-session-read-committed": ("read-committed", "strong-session-read-uncommitted"),
+    "strong-read-uncommitted": ("strong-session-read-uncommitted",),
+    "strong-session-read-uncommitted": ("read-uncommitted",),
+    "serializable": ("repeatable-read", "snapshot-isolation", "update-serializable"),
+    "repeatable-read": ("cursor-stability", "monotonic-atomic-view"),
+    "update-serializable": ("forward-consistent-view",),
+    "snapshot-isolation": (
+        "forward-consistent-view",
+        "monotonic-snapshot-read",
+        "parallel-snapshot-isolation",
+        "prefix",
+    ),
+    "forward-consistent-view": ("consistent-view",),
+    "consistent-view": ("cursor-stability", "monotonic-view"),
+    "parallel-snapshot-isolation": ("causal-cerone", "update-atomic"),
+    "prefix": ("causal-cerone",),
+    "causal-cerone": ("read-atomic",),
+    "update-atomic": ("read-atomic",),
+    "read-atomic": ("monotonic-atomic-view",),
+    "monotonic-atomic-view": ("read-committed",),
+    "monotonic-snapshot-read": ("read-committed",),
+    "monotonic-view": ("read-committed",),
+    "cursor-stability": ("read-committed",),
+    "read-committed": ("read-uncommitted",),
+    "read-uncommitted": (),
+}
+"""Maps each model to the next weaker ones. A history that satisfies a model also satisfies the weaker ones."""
+
+ALIASES = {
+    "PL-1": "read-uncommitted",
+    "PL-2": "read-committed",
+    "PL-CS": "cursor-stability",
+    "PL-2L": "monotonic-view",
+    "PL-MSR": "monotonic-snapshot-read",
+    "PL-2+": "consistent-view",
+    "PL-FCV": "forward-consistent-view",
+    "PL-SI": "snapshot-isolation",
+    "PL-2.99": "repeatable-read",
+    "PL-3U": "update-serializable",
+    "PL-3": "serializable",
+    "PL-SS": STRICT,
+    "conflict-serializable": "serializable",
+    "strong-serializable": STRICT,
+}
+"""Maps alternative names of models to their canonical names."""
+
+_DIRECTLY_FORBIDDEN: dict[str, tuple[str, ...]] = {
+    # Even the weakest model forbids duplicate elements, reads of unwritten values, and cyclic version orders.
+    "read-uncommitted": ("G0", "duplicate-elements", "cyclic-versions", "garbage-read"),
+    "read-committed": ("G1a", "G1b", "G1c"),
+    "cursor-stability": ("lost-update",),
+    "update-atomic": ("lost-update",),
+    "monotonic-atomic-view": (OBSERVED_TXN_VANISHES,),
+    "read-atomic": ("internal", "future-read", FRACTURED_READ),
+    "monotonic-view": (G_MONOTONIC,),
+    "monotonic-snapshot-read": (G_MONOTONIC,),
+    "causal-cerone": (CAUSALITY_VIOLATION,),
+    "prefix": (LONG_FORK,),
+    "update-serializable": (G_UPDATE,),
+    "consistent-view": ("G-single",),
+    "parallel-snapshot-isolation": ("G-single",),  # Cerone & Gotsman, PODC 2016, theorem 21
+    "snapshot-isolation": ("G-nonadjacent",),
+    "repeatable-read": ("G2-item",),
+    "serializable": ("internal",),
+    "strong-session-read-uncommitted": ("G0-process",),
+    "strong-session-read-committed": ("G1c-process",),
+    "strong-session-snapshot-isolation": ("G-nonadjacent-process",),
+    "strong-session-serializable": ("G2-item-process",),
+    "strong-read-uncommitted": ("G0-realtime",),
+    "strong-read-committed": ("G1c-realtime",),
+    "strong-snapshot-isolation": ("G-nonadjacent-realtime",),
+    STRICT: ("G2-item-realtime",),
+}
+"""The anomalies that each model forbids in addition to those that the weaker models forbid."""
+
+_IMPLIED_ANOMALIES: dict[str, tuple[str, ...]] = {
+    "G0": ("G1c",),
+    "G-single": ("G-nonadjacent",),
+    "G-nonadjacent": ("G2-item",),
+    # If two reads of a list disagree on its order, one of them saw a state that was never committed.
+    "incompatible-order": ("G1a",),
+    "dirty-update": ("G1a",),
+    "future-read": ("G1c",),  # A transaction that reads its own later write depends on itself.
+    "lost-update": ("G2-item",),
+    # A lost write looks like reads that stay stale forever, so it violates only the models with real-time order.
+    LOST_WRITE: ("G-single-realtime",),
+}
+"""Maps an anomaly to those that it implies. A model that forbids an implied anomaly also forbids the original one.
+
+In addition, a cycle implies its -process variant, which implies its -realtime variant.
+"""
+
+_CONFIRMED_THROUGH = {
+    "update-serializable": "serializable",
+    "prefix": "snapshot-isolation",
+    "monotonic-snapshot-read": "snapshot-isolation",
+    "causal-cerone": "parallel-snapshot-isolation",
+    "update-atomic": "parallel-snapshot-isolation",
+    "read-atomic": "parallel-snapshot-isolation",
+    "monotonic-atomic-view": "parallel-snapshot-isolation",
+    "monotonic-view": "consistent-view",
+}
+"""Maps each model that `_DIRECTLY_FORBIDDEN` does not fully define to the next stronger model that it does define.
+
+The checker confirms such a model only by confirming the stronger one.
+"""
+
+
+class OrderQuery(NamedTuple):
+    """Tells the search for a version order which dependency cycles to avoid.
+
+    Cycles of `cycle_kind` and of more severe kinds are forbidden. `cycle_kind` is None if the version order does not
+    matter. `suffix` is "-process" or "-realtime" if those edges count too.
+
+    `stronger_model` is set if the requested consistency model is checked indirectly, by checking that stronger model.
+    """
+
+    cycle_kind: str | None
+    suffix: str
+    stronger_model: str | None = None
+
+
+def get_forbidden_cycle_kinds(model: str) -> OrderQuery:
+    stronger_model = _CONFIRMED_THROUGH.get(model)
+    forbidden = _forbidden_anomalies(stronger_model or model)
+    for kind in (G2_ITEM, G_NONADJACENT, G_SINGLE):
+        if kind in forbidden:
+            suffix = next((suffix for suffix in (REALTIME_SUFFIX, PROCESS_SUFFIX) if kind + suffix in forbidden), "")
+            return OrderQuery(kind, suffix, stronger_model)
+    return OrderQuery(None, "", stronger_model)
+
+
+def resolve_consistency_model_alias(name: str) -> str:
+    """Resolves an alias of a model. Raises `ModelError`, with a suggestion, if the name is unknown."""
+    model = ALIASES.get(name, name)
+    if model in WEAKER_MODELS:
+        return model
+    hint = ""
+    close_matches = difflib.get_close_matches(name, [*WEAKER_MODELS, *ALIASES], n=1)
+    if close_matches:
+        hint = f"did you mean {close_matches[0]}? "
+    raise ModelError(f"unknown consistency model {name!r}: {hint}known are {', '.join(WEAKER_MODELS)}")
+
+
+@cache
+def model_forbids_anomaly(model: str, anomaly: str) -> bool:
+    """Checks whether the consistency model forbids the anomaly."""
+    return not _with_implied_anomalies(anomaly).isdisjoint(_forbidden_anomalies(model))
+
+
+def classify_models_by_anomalies(anomalies: Iterable[str]) -> Mapping[str, list[str]]:
+    """Works out which consistency models a history with these anomalies violates.
+
+    The result has three lists. `all_not` has all violated models, and `not` has only the weakest of them. `may_hold`
+    has the strongest models that are not violated.
+    """
+    ruled_out, weakest_ruled_out, strongest_remaining = _classify_models(frozenset(anomalies))
+    return {"not": list(weakest_ruled_out), "all_not": list(ruled_out), "may_hold": list(strongest_remaining)}
+
+
+@cache
+def _classify_models(anomalies: frozenset[str]) -> tuple[tuple[str, ...], tuple[str, ...], tuple[str, ...]]:
+    ruled_out = tuple(
+        model for model in WEAKER_MODELS if any(model_forbids_anomaly(model, anomaly) for anomaly in anomalies)
+    )
+    weakest_ruled_out = tuple(model for model in ruled_out if set(WEAKER_MODELS[model]).isdisjoint(ruled_out))
+    remaining = [model for model in WEAKER_MODELS if model not in ruled_out]
+    implied = {weaker for model in remaining for weaker in WEAKER_MODELS[model]}
+    strongest_remaining = tuple(model for model in remaining if model not in implied)
+    return ruled_out, weakest_ruled_out, strongest_remaining
+
+
+@cache
+def _forbidden_anomalies(model: str) -> frozenset[str]:
+    forbidden = set(_DIRECTLY_FORBIDDEN.get(model, ()))
+    for weaker in WEAKER_MODELS[model]:
+        forbidden |= _forbidden_anomalies(weaker)
+    return frozenset(forbidden)
+
+
+def _with_implied_anomalies(anomaly: str) -> set[str]:
+    kind, suffix = split_anomaly_name_suffix(anomaly)
+    anomalies = {anomaly}
+    for implied in _IMPLIED_ANOMALIES.get(kind, ()):
+        anomalies |= _with_implied_anomalies(implied + suffix)
+    if kind in CYCLE_KINDS and suffix != REALTIME_SUFFIX:
+        next_suffix = SUFFIXES[SUFFIXES.index(suffix) + 1]
+        anomalies |= _with_implied_anomalies(kind + next_suffix)
+    return anomalies
+
+
+def split_anomaly_name_suffix(anomaly: str) -> tuple[str, str]:
+    """Splits an anomaly's name into its kind and its suffix, which is "-process", "-realtime" or empty."""
+    for suffix in (PROCESS_SUFFIX, REALTIME_SUFFIX):
+        if anomaly.endswith(suffix):
+            return anomaly.removesuffix(suffix), suffix
+    return anomaly, ""

@@ -1,0 +1,125 @@
+"""Adapts the fault schedule of a run to the speed of the store: delays new faults, and prolongs active ones.
+
+A fault that removes the leader lasts until another node has been elected
+(`harness/analysis/detect_leader_failover.py`), but at most for half of the fault period. No new fault starts meanwhile,
+nor while the cluster needs time to recover (`harness/faults/delay_faults_until_recovery.py`). A scripted fault (one
+that never overlaps another) waits until all other faults are over, and later faults wait for it.
+
+
+The cluster's `ClusterTiming` says which of these adaptations apply.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Set as AbstractSet
+
+from splitbrain.harness.analysis.detect_leader_failover import find_leader_isolation_period
+from splitbrain.harness.analysis.run_log import RunLog
+from splitbrain.harness.cluster import REAL_TIME, ClusterTiming, Fault
+from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.faults.catalog import FAULT_TYPES, NODE_KILLING_TYPES
+from splitbrain.harness.faults.delay_faults_until_recovery import FaultPacer
+from splitbrain.harness.faults.triggers import FaultScheduler
+from splitbrain.harness.util.units import SECOND
+
+# An isolated leader stays isolated this long after its successor was elected, so that clients use both leaders.
+TWO_LEADERS_OVERLAP_NS = SECOND
+
+
+class FaultTiming:
+    """Decides when to delay a fault, and when to keep a fault active for longer than planned.
+
+    Times are nanoseconds from the start of the run. Each `unrecovered` argument holds the ids of the faults that have
+    started and are not over yet.
+    """
+
+    def __init__(
+        self, log: RunLog, latest_end_ns: int, *, is_replay: bool, cluster_timing: ClusterTiming = REAL_TIME
+    ) -> None:
+        """Creates the fault timing for one run. The clients must stop by `latest_end_ns`.
+
+        A replay does not delay faults to let the cluster recover, because its schedule already includes those delays.
+        """
+        self._log = log
+        self._latest_end_ns = latest_end_ns
+        self._is_replay = is_replay
+        self._cluster_timing = cluster_timing
+        self._pacer = FaultPacer()
+
+    def record_update(self, now_ns: int) -> None:
+        """Records an acknowledged update."""
+        self._pacer.record_update(now_ns, self._log.baseline_end_ns)
+
+    def must_hold(self, scheduler: FaultScheduler, unrecovered: AbstractSet[str], now_ns: int) -> bool:
+        """Returns whether new faults must wait, because they would keep the cluster from recovering."""
+        log, active = self._log, scheduler.active_faults
+        if self._would_overlap_exclusive_fault(scheduler, unrecovered, now_ns):
+            return True
+        # A run that was extended beyond its planned end injects its extra faults one at a time. They need no delay.
+        if not self._paces_faults() or self._is_replay or log.planned_faults_end_ns:
+            return False
+        # Delay new faults while an earlier fault has not been applied yet. For example, a power cut may be waiting for
+        # the node's next write.
+        if any(not self._is_fault_installed(fault_id) for fault_id in unrecovered - active.keys()):
+            return True
+        if self._pacer.needs_recovery(now_ns, log.baseline_end_ns, log.faults_end_ns, log.plan.time_scale):
+            return True
+        # Delay new faults while the cluster is still replacing an isolated leader. Another fault could take away the
+        # quorum that the election needs.
+        for fault in active.values():
+            if scheduler.is_overdue(fault, now_ns) and self.fault_to_prolong(fault.id, now_ns):
+                absence = find_leader_isolation_period(fault, log)
+                if absence is not None and absence.replaced_at_ns is None:
+                    return True
+        return False
+
+    def fault_to_prolong(self, fault_id: str, now_ns: int) -> Fault | None:
+        """Returns the fault if it isolates the leader and must stay active to give a new leader time to take over.
+
+        Otherwise returns None.
+        """
+        log = self._log
+        if not self._paces_faults() or not log.plan.has_leader:
+            return None
+        fault = log.fault_by_id(fault_id)
+        if FAULT_TYPES[fault.family].exclusive or (absence := find_leader_isolation_period(fault, log)) is None:
+            return None
+        if log.planned_faults_end_ns:
+            latest_ns = self._latest_end_ns
+        else:
+            latest_ns = absence.start_ns + (log.faults_end_ns - log.baseline_end_ns) // 2
+        if absence.replaced_at_ns is not None:
+            overlap_ns = 0 if fault.family in NODE_KILLING_TYPES else TWO_LEADERS_OVERLAP_NS
+            latest_ns = min(latest_ns, absence.replaced_at_ns + overlap_ns)
+        return fault if now_ns < latest_ns else None
+
+    def active_exclusive_faults(self, unrecovered: AbstractSet[str]) -> list[Fault]:
+        """Returns the running faults that must not overlap any other. They may run long past their planned end."""
+        if not self._cluster_timing.serializes_exclusive_faults:
+            return []
+        return [
+            fault for fault in self._log.schedule if fault.id in unrecovered and FAULT_TYPES[fault.family].exclusive
+        ]
+
+    def _would_overlap_exclusive_fault(
+        self, scheduler: FaultScheduler, unrecovered: AbstractSet[str], now_ns: int
+    ) -> bool:
+        if not self._cluster_timing.serializes_exclusive_faults or not unrecovered:
+            return False
+        due_faults = scheduler.timed_faults_due_by(now_ns)
+        if any(FAULT_TYPES[fault.family].exclusive for fault in due_faults):
+            return True
+        return bool(due_faults and self.active_exclusive_faults(unrecovered))
+
+    def _paces_faults(self) -> bool:
+        """Returns whether faults may be delayed or prolonged to suit the speed of the store.
+
+        The run must start with a fault-free period, and its fault schedule must not come from the user.
+        """
+        log = self._log
+        return self._cluster_timing.paces_faults and not log.plan.scheduled_faults and log.baseline_end_ns > 0
+
+    def _is_fault_installed(self, fault_id: str) -> bool:
+        """Returns whether the fault has been applied to the nodes or the network, even if it had no effect."""
+        steps = self._log.steps_by_phase(fault_id)
+        return FaultPhase.INSTALLED in steps or FaultPhase.NO_EFFECT in steps

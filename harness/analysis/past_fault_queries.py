@@ -1,0 +1,128 @@
+"""Looks up what faults had done to a node at some time of a run. Times are nanoseconds from the start of the run."""
+
+from __future__ import annotations
+
+import math
+from typing import Any
+
+from splitbrain.harness.analysis.corrupted_node_exemptions import corrupted_nodes
+from splitbrain.harness.analysis.run_log import (
+    MEMBERSHIP_FAULT_TYPES,
+    RunLog,
+    describe_fault_with_actual_target,
+    find_last_crash_fault,
+    is_node_killing_fault,
+)
+from splitbrain.harness.cluster import FINAL_PHASES, Fault, FaultProgress
+from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.faults.clock_skew import CLOCK
+from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
+from splitbrain.harness.faults.describe_crash import describe_crashes
+from splitbrain.harness.util.text import format_count, join_with_and
+from splitbrain.harness.util.units import SECOND
+
+EXCUSING_FAULT_TYPES = MEMBERSHIP_FAULT_TYPES | {CLOCK.name}
+"""A correct node may exit under these faults: it was removed from the cluster, or it cannot trust its clock."""
+# A node may still exit this long after a fault has ended, because correcting a wrong clock also makes the clock jump.
+EXCUSE_GRACE_NS = 2 * SECOND
+NEVER_INSTALLED_PHASES = frozenset({FaultPhase.NOT_REACHED, FaultPhase.UNSUPPORTED, FaultPhase.FAILED})
+MAX_NAMED_FAULTS = 3
+MAX_NAMED_FILES = 5
+
+
+def is_exit_justified_by_fault(log: RunLog, node: str, at_ns: int) -> bool:
+    """Returns whether a fault gives even a correct node a reason to exit at the time `at_ns`.
+
+    A node may exit at any time after its disk was corrupted. It may also exit during or shortly after a clock skew, or
+    a fault that removes it from the cluster.
+    """
+    if node in corrupted_nodes(log, at_ns):
+        return True
+    grace_start_ns = at_ns - round(EXCUSE_GRACE_NS * log.time_scale)
+    for fault in log.schedule:
+        steps = _fault_steps_until(log, fault, at_ns)
+        if not _can_excuse_exit(fault, steps, node):
+            continue
+        is_over = any(step.phase in FINAL_PHASES for step in steps)
+        if not is_over or any(step.phase == FaultPhase.HEALED and step.at > grace_start_ns for step in steps):
+            return True
+    return False
+
+
+def _can_excuse_exit(fault: Fault, steps: list[FaultProgress], node: str) -> bool:
+    if fault.family != COMPOUND.name:
+        return fault.family in EXCUSING_FAULT_TYPES and any(_step_targets_node(step, node) for step in steps)
+    if not steps or fault.kind not in COMPOUND_FAULTS:
+        return False
+    # A compound fault combines several faults and picks their targets as it runs. So it can excuse the exit of any
+    # node.
+    return not EXCUSING_FAULT_TYPES.isdisjoint(COMPOUND_FAULTS[fault.kind].fault_types)
+
+
+def describe_last_crash(log: RunLog, node: str, at_ns: float = math.inf) -> str | None:
+    """Says at which file system call the node was killed, as in "n2 was killed before ...".
+
+    Returns None if the last fault on the node was not such a crash.
+    """
+    crash = find_last_crash_fault(log, node, at_ns)
+    return None if crash is None else describe_crashes(node, crash.parameters)
+
+
+def describe_faults_before(log: RunLog, node: str, at_ns: int) -> list[str]:
+    """Returns one line for each fault that was active at `at_ns`, and one for the last earlier fault on the node."""
+    active_lines, ended = [], []
+    for fault in log.schedule:
+        steps = _fault_steps_until(log, fault, at_ns)
+        if not steps or any(step.phase in NEVER_INSTALLED_PHASES for step in steps):
+            continue
+        end_ns = next((step.at for step in steps if step.phase == FaultPhase.HEALED), None)
+        if end_ns is None:
+            active_lines.append(f"during {fault.id} ({describe_fault_with_actual_target(log, fault)})")
+        else:
+            ended.append((any(_step_targets_node(step, node) for step in steps), end_ns, fault))
+    lines = active_lines[-MAX_NAMED_FAULTS:]
+    if ended:
+        # The latest fault on this node is preferred. If there was none, the latest fault on any node is named.
+        _, end_ns, fault = max(ended, key=lambda entry: entry[:2])
+        seconds = (at_ns - end_ns) / SECOND
+        lines.append(f"{seconds:.1f} s after the end of {fault.id} ({describe_fault_with_actual_target(log, fault)})")
+    return lines or ["before any fault"]
+
+
+def describe_lost_data(log: RunLog, node: str, at_ns: int) -> list[str]:
+    """Returns a line that names the files which lost data, if the last fault that killed the node was a power cut."""
+    killing_ids = {fault.id for fault in log.schedule if is_node_killing_fault(fault)}
+    kills = [
+        step
+        for step in log.fault_steps
+        if step.fault in killing_ids
+        and step.phase == FaultPhase.TOOK_EFFECT
+        and step.at <= at_ns
+        and _step_targets_node(step, node)
+    ]
+    # One fault may cut the power again while the node recovers, so all power cuts of the last fault are included.
+    losses = [_data_lost_by_node(step, node) for step in kills if step.fault == kills[-1].fault]
+    paths = sorted({path for loss in losses for path in loss.get("paths", ())})
+    if not paths:
+        return []
+    names = paths[:MAX_NAMED_FILES]
+    if unnamed_count := max(len(paths), *(loss.get("files", 0) for loss in losses)) - len(names):
+        names.append(format_count(unnamed_count, "other file"))
+    return [f"the power cut lost unsynced data in {join_with_and(names)}"]
+
+
+def _data_lost_by_node(step: FaultProgress, node: str) -> dict[str, Any]:
+    """Returns the record of the unsynced data that a node has lost in a power cut.
+
+    A `crash` fault has one target and stores one record, whereas a `power` fault stores a record for each node.
+    """
+    lost: dict[str, Any] = step.evidence.get("lost") or {}
+    return lost if "point" in step.evidence else lost.get(node, {})
+
+
+def _fault_steps_until(log: RunLog, fault: Fault, at_ns: int) -> list[FaultProgress]:
+    return [step for step in log.fault_steps if step.fault == fault.id and step.at <= at_ns]
+
+
+def _step_targets_node(step: FaultProgress, node: str) -> bool:
+    return node in step.resolved.get("nodes", ())

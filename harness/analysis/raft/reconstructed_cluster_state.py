@@ -1,0 +1,151 @@
+"""Holds the state of a cluster as it is reconstructed from the nodes' event logs, and the violations found so far."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+import msgspec
+
+from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.analysis.raft.read_event_logs import UNKNOWN, ReportedCommits
+from splitbrain.harness.outcome import Check, Outcome
+
+VoterGroups = tuple[tuple[str, ...], ...]
+"""A quorum needs a majority of each voter group. A joint configuration has two groups, and any other has one."""
+
+# To limit memory use, only this many recent positions of a node's log are kept. The checks of truncations and elections
+# need only the end of a log.
+RETAINED_LOG_POSITIONS = 1_000
+# To limit memory use, the checker discards the digests of old log entries each time it has stored this many new ones.
+DIGESTS_BETWEEN_PRUNINGS = 200_000
+
+
+class RaftEventMarker(msgspec.Struct, frozen=True):
+    """Marks the event that showed a violation, or the first election.
+
+    Attributes:
+        t: The time of the event in nanoseconds, on the clock that all nodes share.
+        message: The description of the violation. For an election, it is the term.
+    """
+
+    t: int
+    node: str
+    message: str = msgspec.field(name="says")
+    rule: str = ""
+
+
+class LogPrefix(msgspec.Struct, frozen=True):
+    """Identifies the first entries of a log, up to an index, by a hash of all of them."""
+
+    index: int
+    digest: str
+    term: int = UNKNOWN
+
+
+@dataclass(slots=True)
+class ReplayedNode:
+    """Holds what one node's events have shown so far.
+
+    Attributes:
+        candidate_term: The last term in which the node was a candidate.
+        recent_voter_groups: The node's last two configurations. Without any, all nodes count as voters.
+        log_prefixes: Recent ends of the node's log, in ascending order.
+        configuration_index: The index of the configuration in use. It is UNKNOWN just after a restart or a snapshot.
+        durable_term: The term that is known to be on the node's disk.
+        durable_vote: The vote that is known to be on the node's disk.
+        durable_prefixes: Recent ends of the log that is known to be on the node's disk, in ascending order.
+        snapshot_index: The last index of the newest snapshot on the node's disk.
+    """
+
+    id: str
+    term: int = 0
+    vote: str = ""
+    candidate_term: int = 0
+    role: str = ""
+    commit: int = 0
+    last_index: int = UNKNOWN
+    recent_voter_groups: list[VoterGroups] = field(default_factory=list)
+    log_prefixes: list[LogPrefix] = field(default_factory=list)
+    configuration_index: int = UNKNOWN
+    durable_term: int = 0
+    durable_vote: str = ""
+    durable_prefixes: list[LogPrefix] = field(default_factory=list)
+    snapshot_index: int = 0
+
+
+def append_to_bounded_prefix_list(prefixes: list[LogPrefix], prefix: LogPrefix) -> None:
+    """Appends a prefix, and drops the oldest ones once the list has grown too long."""
+    prefixes.append(prefix)
+    if len(prefixes) > 2 * RETAINED_LOG_POSITIONS:
+        del prefixes[:RETAINED_LOG_POSITIONS]
+
+
+class ReplayedCluster:
+    """Holds what the events of all nodes have shown so far. It keeps the first finding for each violated rule."""
+
+    def __init__(self, node_ids: list[str], commits: ReportedCommits) -> None:
+        self.nodes = {node_id: ReplayedNode(node_id) for node_id in node_ids}
+        self.commits = commits
+        self.findings_by_rule: dict[str, Finding] = {}
+        self.violation_events: list[RaftEventMarker] = []
+        self.current_event: tuple[int, str] | None = None  # Holds the time and node of the event that is being checked.
+        self.leaders_by_term: dict[int, list[str]] = {}
+        self.votes_by_term: dict[int, dict[str, str]] = {}  # Each inner dict maps voters to their candidates.
+        self.commit_event_count = 0
+        self._default_voter_groups: VoterGroups = (tuple(node_ids),)
+        # Maps (index, term) to (digest of the log up to that entry, first node that reported the entry).
+        self._digests_by_position: dict[tuple[int, int], tuple[str, str]] = {}
+        self._pruning_threshold = DIGESTS_BETWEEN_PRUNINGS
+
+    def report_violation(self, rule: str, message: str) -> None:
+        if rule in self.findings_by_rule:
+            return
+        self.findings_by_rule[rule] = Finding(Outcome.VIOLATION, Check.INVARIANT, rule, evidence=message)
+        if self.current_event is not None:
+            self.violation_events.append(RaftEventMarker(*self.current_event, f"{rule}: {message}", rule))
+
+    def record_term(self, node: ReplayedNode, term: int) -> None:
+        """Records the term that a node reports, and checks that it has not fallen."""
+        if term < node.term and term != UNKNOWN:
+            self.report_violation("monotonic", f"{node.id} falls from term {node.term} to {term}")
+        elif term > node.term:
+            node.term = term
+            node.vote = ""
+
+    def record_vote(self, node: ReplayedNode, candidate: str, action: str) -> None:
+        """Records the node's vote in its current term, and checks that it has not voted for another candidate."""
+        if node.vote not in {"", candidate}:
+            message = f"{node.id} {action} in term {node.term}, in which it has voted for {node.vote}"
+            self.report_violation("one-vote-a-term", message)
+        node.vote = candidate
+        if candidate:
+            self.votes_by_term.setdefault(node.term, {})[node.id] = candidate
+
+    def has_quorum(self, node: ReplayedNode, supporters: list[str]) -> bool:
+        """Returns whether `supporters` form a quorum in the node's current or previous cluster membership.
+
+        The previous membership counts too, because the node may have changed it in the same Raft step.
+        """
+        return any(
+            all(sum(voter in supporters for voter in group) > len(group) // 2 for group in groups)
+            for groups in node.recent_voter_groups[-2:] or [self._default_voter_groups]
+        )
+
+    def check_log_matching(self, node: ReplayedNode, prefix: LogPrefix) -> None:
+        """Checks that all logs that end with the same index and term as `prefix` have the same digest."""
+        if not prefix.index or prefix.term == UNKNOWN or not prefix.digest:
+            return
+        digest, first_node = self._digests_by_position.setdefault((prefix.index, prefix.term), (prefix.digest, node.id))
+        if digest != prefix.digest:
+            subject = f"{first_node} and {node.id}" if first_node != node.id else f"{node.id}, now and before,"
+            message = f"{subject} have different logs up to index {prefix.index} of term {prefix.term}"
+            self.report_violation("log-matching", message)
+        if len(self._digests_by_position) > self._pruning_threshold:
+            self._prune_old_digests()
+
+    def _prune_old_digests(self) -> None:
+        min_index = min(node.last_index for node in self.nodes.values()) - RETAINED_LOG_POSITIONS
+        self._digests_by_position = {
+            position: report for position, report in self._digests_by_position.items() if position[0] >= min_index
+        }
+        self._pruning_threshold = len(self._digests_by_position) + DIGESTS_BETWEEN_PRUNINGS

@@ -1,0 +1,150 @@
+"""Turns panics, failed assertions and sanitizer reports in the nodes' output into findings.
+
+A report does not count in these cases:
+
+- The process was exposed to a fault under which a correct node may exit, such as a failed sync.
+- The node had a wrong clock or was out of the cluster, or a bit had flipped on its disk.
+- The report may be a deliberate abort, and the store is designed to fail fast or the process never served. Such exits
+  are checked separately
+  (`harness/analysis/node_exits.py`).
+- The adapter's `log_ignore` matches the report.
+- The node wrote the report while the cluster was being shut down.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterator, Mapping
+
+import msgspec
+
+from splitbrain.harness.adapters.loader import AdapterCapabilities
+from splitbrain.harness.analysis.error_signature import error_signature
+from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.analysis.past_fault_queries import (
+    describe_faults_before,
+    describe_last_crash,
+    is_exit_justified_by_fault,
+)
+from splitbrain.harness.analysis.run_log import NodeLogs, RunLog
+from splitbrain.harness.nodes.extract_node_errors import NodeOutput, OutputSpan
+from splitbrain.harness.nodes.log_scanner import LogError, scan_log
+from splitbrain.harness.nodes.timestamp_log_lines import LogTimeIndex
+from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.util.units import SECOND
+
+MAX_FINDINGS = 10
+MAX_REPORTS_PER_SPAN = 1000  # If a node floods its log with errors, the first ones are enough for a finding.
+
+
+class LoggedError(msgspec.Struct, frozen=True):
+    """An error in a node's output that no injected fault justifies, with the node that wrote it."""
+
+    at_ns: int
+    node: str
+    file: str
+    error: LogError
+
+
+def record_node_log_positions(
+    log: RunLog, outputs: Mapping[str, NodeOutput], capabilities: AdapterCapabilities, now_ns: int
+) -> None:
+    """Records in `log` how much output the nodes have written so far. Call this before the cluster is shut down."""
+    try:
+        spans = {node: output.unexcused_spans() for node, output in outputs.items()}
+        last_errors = {node: output.logged_errors() for node, output in outputs.items() if log.unresponsive_nodes}
+    except OSError as error:
+        log.add_infrastructure_error(f"the logs of the nodes could not be read: {error}")
+    else:
+        log.node_logs = NodeLogs(
+            spans, now_ns, capabilities.log_errors, capabilities.log_ignore, capabilities.fails_fast, last_errors
+        )
+
+
+def find_error_of_unresponsive_node(log: RunLog) -> tuple[str, str] | None:
+    """Returns (node, error) for a node that runs but does not respond, or None if no logged error explains that.
+
+    Errors that a healthy node has logged too are considered harmless and skipped.
+    """
+    if log.node_logs is None:
+        return None
+    unresponsive, errors = {node for _, node in log.unresponsive_nodes}, log.node_logs.last_errors
+    harmless = {error_signature(error) for node in errors.keys() - unresponsive for error in errors[node]}
+    for node in sorted(unresponsive & errors.keys()):
+        for error in errors[node]:
+            if error_signature(error) not in harmless:
+                return node, error
+    return None
+
+
+def find_logged_errors(log: RunLog, reported_exits: Collection[Finding]) -> list[Finding]:
+    """Returns one finding for each distinct error in the nodes' logs.
+
+    An error is skipped if it is already reported as the reason for a node's exit.
+    """
+    if log.node_logs is None:
+        return []
+    errors: list[LoggedError] = []
+    for node, spans in log.node_logs.spans.items():
+        if any(finding.node == node and finding.check == Check.ASSERTION for finding in reported_exits):
+            continue
+        try:
+            errors += _scan_node_log(log, log.node_logs, node, spans)
+        except OSError as error:
+            log.add_infrastructure_error(f"the log of {node} could not be read: {error}")
+    occurrences: dict[str, list[LoggedError]] = {}
+    for logged in sorted(errors, key=lambda logged: logged.at_ns):
+        occurrences.setdefault(error_signature(logged.error.message, logged.error.frame), []).append(logged)
+    for finding in reported_exits:
+        occurrences.pop(finding.part, None)
+    distinct = list(occurrences.items())[:MAX_FINDINGS]
+    return [_logged_error_finding(log, signature, same_errors) for signature, same_errors in distinct]
+
+
+def _scan_node_log(log: RunLog, logs: NodeLogs, node: str, spans: list[OutputSpan]) -> Iterator[LoggedError]:
+    ignored = [re.compile(pattern) for pattern in logs.ignore_patterns]
+    time_index: LogTimeIndex | None = None
+    for span in spans:
+        count = 0
+        for error in scan_log(span.path, span.start, span.end, logs.error_patterns):
+            if error.may_be_deliberate and (logs.fails_fast or not span.served):
+                continue
+            if any(pattern.search(error.message) or pattern.search(error.frame or "") for pattern in ignored):
+                continue
+            time_index = time_index or LogTimeIndex(span.path.parent)
+            written_ns = time_index.time_of_byte(span.path.name, error.offset) or logs.end_ns
+            at_ns = min(written_ns, logs.end_ns) - log.start_ns
+            if is_exit_justified_by_fault(log, node, at_ns):
+                continue
+            yield LoggedError(at_ns, node, span.path.name, error)
+            count += 1
+            if count == MAX_REPORTS_PER_SPAN:
+                break
+
+
+def _logged_error_finding(log: RunLog, signature: str, occurrences: list[LoggedError]) -> Finding:
+    first = occurrences[0]
+    when = f"at {first.at_ns / SECOND:.1f} s" if first.at_ns >= 0 else "before the load began"
+    lines = [f"{first.node} logged an error {when}", f"`{first.error.message}`"]
+    if first.error.frame is not None:
+        lines.append(f"in {first.error.frame}")
+    if (crash := describe_last_crash(log, first.node, first.at_ns)) is not None:
+        lines.append(f"earlier, {crash}")
+    lines += describe_faults_before(log, first.node, first.at_ns)
+    if len(occurrences) > 1:
+        nodes = ", ".join(sorted({logged.node for logged in occurrences}))
+        lines.append(f"logged {len(occurrences):,} times in this run, by {nodes}")
+    lines.append(f"its log: nodes/{first.node}/{first.file}")
+    lines.append(
+        f"if this error is harmless, add {suggest_ignore_pattern(first.error)!r} to `log_ignore` in the adapter"
+    )
+    evidence = "\n".join(lines)
+    return Finding(Outcome.VIOLATION, Check.LOG, signature, node=first.node, evidence=evidence, at_ns=first.at_ns)
+
+
+def suggest_ignore_pattern(error: LogError) -> str:
+    """Returns a regular expression for `log_ignore` that also matches later occurrences of the error."""
+    constant_parts = re.split(r"\S*[\d/]\S*", error.message)
+    text = error.frame or max(constant_parts, key=len).strip() or error.message
+    # Special characters are replaced with a wildcard, because that is easier to read than escaping them.
+    return re.sub(r"[\\.^$*+?{}\[\]|()]", ".", text)

@@ -1,0 +1,100 @@
+"""Determines the role that a node had when it served a read: leader, new leader, deposed leader, follower or restarted.
+
+Stale reads from nodes in different roles usually come from different bugs, so they are reported separately. This works
+for any store whose leaders are known.
+
+One bug can cover several roles. If followers serve reads from their local state, then so do deposed leaders and
+restarted nodes. So may a new leader: elections are reported late, so it may not have been the leader yet, or it may
+still lag behind. But that bug cannot explain a stale read from a healthy leader.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+
+from splitbrain.harness.analysis.run_log import RunLog, is_node_killing_fault
+from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.util.units import MILLISECOND, SECOND
+
+# These role names are stored in failure signatures, as in `stale-read/follower`, and in lists of known failures.
+LEADER = "leader"
+NEW_LEADER = "new-leader"
+DEPOSED_LEADER = "deposed-leader"
+RESTARTED = "restarted"
+FOLLOWER = "follower"
+UNKNOWN_ROLE = ""
+
+ELECTION_REPORT_DELAY_NS = 500 * MILLISECOND  # A store that is polled for its leader may report an election this late.
+CATCH_UP_AFTER_RESTART_NS = 2 * SECOND
+EXPLAINED_ROLES = {
+    UNKNOWN_ROLE: {RESTARTED},
+    FOLLOWER: {DEPOSED_LEADER, RESTARTED, NEW_LEADER},
+    RESTARTED: {DEPOSED_LEADER},
+    LEADER: {NEW_LEADER},
+}
+"""If nodes in one role have served stale reads, the same bug also explains stale reads in these other roles."""
+
+
+class NodeRoles:
+    """Looks up the roles of nodes, from the elections, resignations, kills and restarts of a run."""
+
+    def __init__(self, log: RunLog) -> None:
+        self._are_leaders_known = log.plan.has_leader and bool(log.elections)
+        self._time_scale = max(1.0, log.plan.time_scale)
+        self._elections = log.elections
+        killing_ids = {fault.id for fault in log.schedule if is_node_killing_fault(fault)}
+        steps = [step for step in log.fault_steps if step.fault in killing_ids]
+        kills = [step for step in steps if step.phase == FaultPhase.INSTALLED]
+        heals = [step for step in steps if step.phase == FaultPhase.HEALED]
+        targets = {kill.fault: kill.resolved.get("nodes", ()) for kill in kills}
+        self._restarts = [(heal.at, node) for heal in heals for node in targets.get(heal.fault, ())]
+        self._leadership_ends = [
+            *log.resignations,
+            *((kill.at, node) for kill in kills for node in targets[kill.fault]),
+        ]
+
+    def role_during(self, node: str, start_ns: int, end_ns: int) -> str:
+        """Returns the role of a node during an operation, or UNKNOWN_ROLE."""
+        if not node:
+            return UNKNOWN_ROLE
+        catch_up_ns = CATCH_UP_AFTER_RESTART_NS * self._time_scale
+        if any(name == node and 0 <= end_ns - at_ns <= catch_up_ns for at_ns, name in self._restarts):
+            return RESTARTED
+        if not self._are_leaders_known:
+            return UNKNOWN_ROLE
+        wins = [(at_ns, term) for at_ns, name, term in self._elections if name == node]
+        if any(was_elected_during_operation(at_ns, start_ns, end_ns, self._time_scale) for at_ns, _ in wins):
+            return NEW_LEADER
+        earlier_wins = [(at_ns, term) for at_ns, term in wins if at_ns <= end_ns]
+        if not earlier_wins:
+            return FOLLOWER
+        elected_ns, own_term = max(earlier_wins)
+        if any(name == node and elected_ns < at_ns <= start_ns for at_ns, name in self._leadership_ends):
+            return FOLLOWER
+        reported_by_ns = end_ns + ELECTION_REPORT_DELAY_NS * self._time_scale
+        has_successor = any(
+            name != node and (term, at_ns) > (own_term, elected_ns) and at_ns <= reported_by_ns
+            for at_ns, name, term in self._elections
+        )
+        return DEPOSED_LEADER if has_successor else LEADER
+
+
+def was_elected_during_operation(elected_ns: int, start_ns: int, end_ns: int, time_scale: float) -> bool:
+    """Returns whether the leader was elected during or close to the operation from `start_ns` to `end_ns`.
+
+    An election before the start of the run does not count.
+    """
+    margin_ns = ELECTION_REPORT_DELAY_NS * time_scale
+    return elected_ns > 0 and start_ns - margin_ns < elected_ns <= end_ns + margin_ns
+
+
+def deduplicate_roles_by_root_cause(roles: Iterable[str]) -> list[str]:
+    """Returns one role for each separate bug behind a run's stale reads, the most frequent role first.
+
+    `roles` has one item per stale read: the role of the node that served it. For example, if both "follower" and
+    "deposed-leader" occur, only "follower" is returned, because one bug explains both.
+    """
+    counts = Counter(roles)
+    explained = {other for role in counts for other in EXPLAINED_ROLES.get(role, ())}
+    return [role for role, _ in counts.most_common() if role not in explained]

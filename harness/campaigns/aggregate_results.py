@@ -1,0 +1,295 @@
+"""Counts the outcomes of a campaign's runs for each configuration, and groups failures by their likely cause.
+
+A "cell" is one configuration in the campaign's test matrix. A failure's "signature" is a short label for its symptom,
+such as `stale-read/follower`.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Container, Mapping, Sequence
+from pathlib import Path
+
+import msgspec
+import numpy as np
+from msgspec.structs import replace
+from scipy.cluster.hierarchy import fcluster, linkage
+from scipy.spatial.distance import pdist
+
+from splitbrain.harness.adapters.catalog import BUILTIN
+from splitbrain.harness.analysis.findings import worst_outcome
+from splitbrain.harness.analysis.stale_read_roles import RESTARTED
+from splitbrain.harness.campaigns.jobs import JobResult, SeedResult
+from splitbrain.harness.campaigns.known_failures import compute_failure_group_id
+from splitbrain.harness.campaigns.matrix import Cell
+from splitbrain.harness.failures.replay import format_command_to_repeat_run
+from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.util.stats import Estimate, wilson_interval
+from splitbrain.harness.util.text import format_count
+
+# The most distinct error messages that are kept, per configuration, for runs that were inconclusive or could not start.
+MAX_NO_RESULT_REASONS = 20
+# The threshold for clustering failures: at a larger cosine distance, two failures count as having different causes. A
+# distance of 0 means that they show the same symptoms, and 1 that they share none. `benchmarks/triage.py` measures how
+# well this threshold works.
+MAX_DISTANCE_WITHIN_CAUSE = 0.7
+
+
+class FailureExample(msgspec.Struct, frozen=True):
+    """One failing run that serves as the example of a failure."""
+
+    cell: int
+    seed: int
+    build: str
+    reason: str  # The message for this one failure. The run may have other failures too.
+    operation_count: int
+    command: str
+    run: str = ""  # The path of the run's folder, or "" if the run has no folder yet.
+    scenario: str = ""  # This is the path of the shrunk scenario, or "" if the run was not shrunk.
+    story: tuple[str, ...] = ()
+
+
+class FailureBucket(msgspec.Struct):
+    """The failures of one campaign configuration that have the same symptom. The shortest run is the `example`."""
+
+    signature: str
+    cell: int
+    example: FailureExample
+    runs: int = 0
+    # The failing runs are simulated again with different random timing. This counts the symptoms that then appear.
+    variant_signatures: Counter[str] = msgspec.field(default_factory=Counter)
+
+
+class FailureGroup(msgspec.Struct):
+    """The failures that probably have the same cause. The group is named after its most frequent symptom."""
+
+    buckets: list[FailureBucket]
+
+    @property
+    def signatures(self) -> list[str]:
+        """Returns the group's signatures, the most frequent one first."""
+        counts: Counter[str] = Counter()
+        for bucket in self.buckets:
+            counts[bucket.signature] += bucket.runs
+        return sorted(counts, key=lambda signature: (-counts[signature], signature))
+
+    @property
+    def id(self) -> str:
+        return compute_failure_group_id(self.signatures[0])
+
+    @property
+    def run_count(self) -> int:
+        return sum(bucket.runs for bucket in self.buckets)
+
+    @property
+    def cell_indexes(self) -> list[int]:
+        return sorted({bucket.cell for bucket in self.buckets})
+
+    @property
+    def runs_by_build(self) -> dict[str, int]:
+        """Returns the number of failing runs of each build, the highest number first."""
+        counts: Counter[str] = Counter()
+        for bucket in self.buckets:
+            counts[bucket.example.build] += bucket.runs
+        return dict(counts.most_common())
+
+    @property
+    def build_signatures(self) -> list[tuple[str, str]]:
+        """Returns each combination of build and signature that occurs in the group."""
+        return sorted({(bucket.example.build, bucket.signature) for bucket in self.buckets})
+
+    @property
+    def best_bucket(self) -> FailureBucket:
+        """Returns the `FailureBucket` whose example run illustrates this group of failures best.
+
+        A run with a results folder is preferred, then one with the group's most frequent symptom, and then one with few
+        operations.
+        """
+        usual_signature = self.signatures[0]
+        return min(
+            self.buckets,
+            key=lambda bucket: (
+                not bucket.example.run,
+                bucket.signature != usual_signature,
+                bucket.example.operation_count,
+            ),
+        )
+
+
+class CellTally(msgspec.Struct):
+    """The totals over all runs of one campaign configuration."""
+
+    outcomes: Counter[str] = msgspec.field(default_factory=Counter)
+    idle_runs: int = 0  # The number of runs that were inconclusive only because too few operations or faults happened.
+    ok_operations: int = 0
+    wall_seconds: float = 0.0
+    simulated_seconds: float = 0.0
+    # The number of failing runs for each failure signature.
+    violations: Counter[str] = msgspec.field(default_factory=Counter)
+    retries: int = 0  # This counts the runs that were repeated after an infrastructure error.
+    # The number of runs without a verdict (inconclusive, or an infrastructure error), by error message.
+    no_result_reasons: Counter[str] = msgspec.field(default_factory=Counter)
+
+    @property
+    def run_count(self) -> int:
+        return sum(self.outcomes.values())
+
+    def decide_outcome(self, cell: Cell, known_signatures: Container[str]) -> Outcome:
+        """Returns the worst outcome among the runs of one campaign configuration, ignoring known failures.
+
+        With many seeds, some runs are inconclusive only because too little happened in them. Such runs are ignored too,
+        as long as more than half of all runs were conclusive.
+        """
+        outcomes = {outcome for outcome in Outcome if self.outcomes[outcome]} - {Outcome.VIOLATION}
+        if any(signature not in known_signatures for signature in self.violations):
+            outcomes.add(Outcome.VIOLATION)
+        conclusive_runs = self.outcomes[Outcome.PASS] + self.outcomes[Outcome.VIOLATION]
+        all_inconclusive_are_idle = self.outcomes[Outcome.INCONCLUSIVE] == self.idle_runs
+        if (cell.in_memory or cell.fresh) and all_inconclusive_are_idle and 2 * conclusive_runs > self.run_count:
+            outcomes.discard(Outcome.INCONCLUSIVE)
+        return worst_outcome(outcomes) if outcomes else Outcome.PASS
+
+
+class CampaignResults:
+    """Accumulates the results of a campaign's finished jobs."""
+
+    def __init__(self, cells: Sequence[Cell], folder: Path) -> None:
+        self.cells = cells
+        self.folder = folder
+        self.tallies = [CellTally() for _ in cells]
+        # The failures, by the index of their campaign configuration and by their failure signature.
+        self.buckets: dict[tuple[int, str], FailureBucket] = {}
+        self.records: list[RunResult] = []
+        self.records_by_cell: list[list[RunResult]] = [[] for _ in cells]
+        # The number of runs that reached each of the simulator's coverage probes (markers for rare situations).
+        self.probe_counts: Counter[str] = Counter()
+        self.elapsed_seconds = 0.0
+
+    @property
+    def run_count(self) -> int:
+        """Returns the number of finished runs. Each seed counts as one run, also if a job has many seeds."""
+        return sum(tally.run_count for tally in self.tallies)
+
+    @property
+    def violation_count(self) -> int:
+        """Returns the number of runs with a violation, including known failures."""
+        return sum(tally.outcomes[Outcome.VIOLATION] for tally in self.tallies)
+
+    @property
+    def progress_text(self) -> str:
+        """Returns a text such as "3 of 20 runs", or "3 runs" if the total is unknown."""
+        planned_runs = sum(cell.count for cell in self.cells)
+        if not planned_runs or any(cell.unlimited for cell in self.cells):
+            return format_count(self.run_count, "run")
+        return f"{self.run_count:,} of {format_count(planned_runs, 'run')}"
+
+    def add_job_result(self, result: JobResult) -> None:
+        self.elapsed_seconds = max(self.elapsed_seconds, result.elapsed_seconds)
+        if result.is_rerun:
+            self._attach_rerun_folder(result)
+            return
+        self.records.append(result.record)
+        self.records_by_cell[result.cell].append(result.record)
+        self.probe_counts.update(result.probe_counts)
+        tally = self.tallies[result.cell]
+        tally.retries += result.tries - 1
+        tally.wall_seconds += result.record.wall_seconds
+        for row in result.rows:
+            tally.outcomes[row.outcome] += 1
+            tally.idle_runs += row.is_idle
+            tally.ok_operations += row.operations[0]
+            tally.simulated_seconds += row.simulated_seconds
+            for signature, reason in row.reasons_by_signature.items():
+                self._add_failure(result, row, signature, reason)
+            if row.outcome in {Outcome.VIOLATION, Outcome.PASS}:
+                continue
+            if len(tally.no_result_reasons) < MAX_NO_RESULT_REASONS or row.reasons[0] in tally.no_result_reasons:
+                tally.no_result_reasons[row.reasons[0]] += 1
+
+    def _add_failure(self, result: JobResult, row: SeedResult, plain_signature: str, reason: str) -> None:
+        """Counts one failure of a run, under the run's configuration and the failure's signature.
+
+        A run with several different failures is counted once for each of them.
+        """
+        signature = self.qualify_signature(result.cell, plain_signature)
+        self.tallies[result.cell].violations[signature] += 1
+        run_folder = command = ""
+        if row.run:
+            run_folder = str(self.folder / row.run)
+            command = format_command_to_repeat_run(
+                self.cells[result.cell].plan, Path(run_folder), result.record.command
+            )
+        example = FailureExample(
+            result.cell, row.seed, result.record.build, reason, sum(row.operations), command, run_folder
+        )
+        bucket = self.buckets.setdefault((result.cell, signature), FailureBucket(signature, result.cell, example))
+        bucket.runs += 1
+        # Simulated failures are rerun to collect further symptoms. A failure without reruns has only one symptom.
+        bucket.variant_signatures.update(result.variant_signatures.get(plain_signature, {signature: 1}))
+        if run_folder and (not bucket.example.run or example.operation_count < bucket.example.operation_count):
+            bucket.example = example
+
+    def qualify_signature(self, cell_index: int, signature: str) -> str:
+        """Prefixes a failure signature with the store's name, so that failures of different stores are not grouped.
+
+        Signatures of the built-in store get no prefix.
+        """
+        system = self.cells[cell_index].plan.system
+        return signature if system == BUILTIN else f"{Path(system).stem}: {signature}"
+
+    def _attach_rerun_folder(self, rerun: JobResult) -> None:
+        """Adds the path of a results folder to the records of a failing seed.
+
+        The seed was first simulated without writing any files. `rerun` has repeated that seed to write the folder.
+        """
+        for records in (self.records, self.records_by_cell[rerun.cell]):
+            for index, record in enumerate(records):
+                is_same_run = record.seed == rerun.number and record.build == rerun.record.build and not record.run
+                if is_same_run and record.outcome == Outcome.VIOLATION == rerun.record.outcome:
+                    records[index] = rerun.record
+        for bucket in self.buckets.values():
+            example = bucket.example
+            if not example.run and (example.cell, example.seed) == (rerun.cell, rerun.number):
+                bucket.example = replace(example, run=rerun.record.run, command=rerun.record.command)
+
+    def group_failures(self) -> list[FailureGroup]:
+        """Groups the failures by cause, and returns the group with the most runs first."""
+        buckets = [self.buckets[key] for key in sorted(self.buckets)]
+        all_signatures = {bucket.signature for bucket in buckets}
+        signature_counts: list[Mapping[str, int]] = []
+        for bucket in buckets:
+            general_signature = bucket.signature.removesuffix(f"/{RESTARTED}")
+            if len(bucket.variant_signatures) > 1:
+                signature_counts.append(bucket.variant_signatures)
+            elif general_signature in all_signatures:
+                # This failure occurred both with and without a node restart.
+                # The restart is therefore irrelevant, and both cases count as the same symptom.
+                signature_counts.append({general_signature: 1})
+            else:
+                signature_counts.append({bucket.signature: 1})
+        buckets_by_cause: dict[int, list[FailureBucket]] = {}
+        for bucket, cause in zip(buckets, cluster_failures_by_cause(signature_counts), strict=True):
+            buckets_by_cause.setdefault(cause, []).append(bucket)
+        return sorted(map(FailureGroup, buckets_by_cause.values()), key=lambda group: (-group.run_count, group.id))
+
+    def estimate_failure_rate(self, group: FailureGroup) -> Estimate:
+        """Estimates the fraction of runs that have a failure. Configurations that never had the failure are ignored."""
+        total_runs = sum(self.tallies[index].run_count for index in group.cell_indexes)
+        # A run that shows two symptoms of the same failure is counted twice, so the count can exceed the number of
+        # runs.
+        return wilson_interval(min(group.run_count, total_runs), total_runs)
+
+
+def cluster_failures_by_cause(failures: Sequence[Mapping[str, int]]) -> list[int]:
+    """Groups failures that have similar symptoms, and returns the group number of each failure.
+
+    Each failure is a count of its symptoms, such as {"stale-read/follower": 3}. The method is hierarchical clustering
+    with average linkage and cosine distance.
+    """
+    if len(failures) < 2:
+        return [0] * len(failures)
+    signatures = sorted({signature for counts in failures for signature in counts})
+    matrix = np.array([[counts.get(signature, 0) for signature in signatures] for counts in failures], dtype=float)
+    clusters = fcluster(linkage(pdist(matrix, "cosine"), "average"), MAX_DISTANCE_WITHIN_CAUSE, "distance")
+    return [int(cluster) for cluster in clusters]

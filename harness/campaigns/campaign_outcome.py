@@ -1,0 +1,176 @@
+"""Decides a campaign's outcome, and compares its failures with the known ones and with those of earlier campaigns."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Sequence
+from pathlib import Path
+
+import msgspec
+
+from splitbrain.harness.analysis.failure_signature import signature_matches
+from splitbrain.harness.analysis.findings import worst_outcome
+from splitbrain.harness.campaigns.aggregate_results import CampaignResults, FailureGroup
+from splitbrain.harness.campaigns.compare.comparison_result import Comparison
+from splitbrain.harness.campaigns.failure_groups import (
+    CampaignSummary,
+    GroupStatus,
+    GroupSummary,
+    classify_failure_as_new_or_known,
+    format_date_and_revision,
+    join_known_failure_notes,
+    read_earlier_campaign_summaries,
+)
+from splitbrain.harness.campaigns.journal import CampaignMetadata
+from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus, lookup_failure_triage_status
+from splitbrain.harness.campaigns.matrix import Cell, format_campaign_configuration_label
+from splitbrain.harness.faults.catalog import LEADERLESS_KIND_NAMES
+from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.reports.counterexample import faults_active_at_violation
+from splitbrain.harness.reports.run_loader import read_run
+
+
+class CellComparison(msgspec.Struct, frozen=True):
+    """The result of comparing the build of one campaign configuration with its baseline build."""
+
+    cell: Cell
+    comparison: Comparison
+    page: str  # The path of the comparison's HTML page, relative to the campaign's folder.
+
+    @property
+    def summary_line(self) -> str:
+        comparison = self.comparison
+        label = format_campaign_configuration_label(self.cell.plan)
+        return f"{label}, against {comparison.a}: {comparison.outcome}, {comparison.message}"
+
+
+class CampaignReport(msgspec.Struct, frozen=True):
+    """The state of a finished or unfinished campaign, from which all of its output files are rendered."""
+
+    folder: Path
+    metadata: CampaignMetadata
+    results: CampaignResults
+    ended: bool
+    untried_seeds: int
+    known: tuple[KnownFailure, ...]
+    groups: list[FailureGroup]
+    missing_clusters: tuple[str, ...] = ()  # Jobs remained for these types of cluster, but no worker could run them.
+    # One result for each configuration that is compared with a baseline build, in the configurations' order.
+    compared: tuple[Comparison, ...] = ()
+
+    @property
+    def comparisons(self) -> list[CellComparison]:
+        cells = [cell for cell in self.metadata.cells if cell.against]
+        return [
+            CellComparison(cell, comparison, f"{Path(comparison.folder).relative_to(self.folder)}/compare.html")
+            for cell, comparison in zip(cells, self.compared, strict=False)
+        ]
+
+    @property
+    def failed_comparisons(self) -> list[str]:
+        return [entry.summary_line for entry in self.comparisons if entry.comparison.outcome == Outcome.VIOLATION]
+
+    @property
+    def outcome(self) -> Outcome:
+        """Returns the worst outcome, ignoring known failures. An incomplete campaign is at best inconclusive."""
+        outcomes = [comparison.outcome for comparison in self.compared]
+        for cell_index, (tally, cell) in enumerate(zip(self.results.tallies, self.metadata.cells, strict=True)):
+            if tally.run_count:
+                outcomes.append(tally.decide_outcome(cell, self.find_known_signatures(cell_index)))
+        if not self.ended or self.missing_clusters:
+            outcomes.append(Outcome.INCONCLUSIVE)
+        return worst_outcome(outcomes)
+
+    def find_known_signatures(self, cell_index: int) -> set[str]:
+        """Returns the signatures of one configuration's failures that the user has already marked as known."""
+        build = self.metadata.cells[cell_index].plan.target_name
+        signatures = self.results.tallies[cell_index].violations
+        return {
+            name for name in signatures if lookup_failure_triage_status(self.known, name, build) == TriageStatus.KNOWN
+        }
+
+    def classify_group(self, group: FailureGroup) -> GroupStatus:
+        return classify_failure_as_new_or_known(self.known, group.build_signatures)
+
+
+def summarize_failure_groups(report: CampaignReport) -> list[GroupSummary]:
+    """Returns a summary of each group of failures. Known groups come last, and frequent groups before rare ones."""
+    earlier_campaigns = list(read_earlier_campaign_summaries(report.folder, report.metadata.campaign))
+    summaries = [_summarize_group(report, group, earlier_campaigns) for group in report.groups]
+    return sorted(summaries, key=lambda group: (group.status == GroupStatus.KNOWN, -group.runs, group.signature))
+
+
+def _summarize_group(
+    report: CampaignReport, group: FailureGroup, earlier_campaigns: list[CampaignSummary]
+) -> GroupSummary:
+    example = group.best_bucket.example
+    signature, *other_signatures = group.signatures
+    first_seen = format_date_and_revision(report.metadata.began, report.metadata.revision)
+    last_without = ""
+    campaigns_with_failure = 0
+    for campaign in earlier_campaigns:
+        earlier_signatures = [name for earlier_group in campaign.groups for name in earlier_group.all_signatures]
+        if not any(signature_matches(name, signature) for name in earlier_signatures):
+            last_without = format_date_and_revision(campaign.began, campaign.revision)
+            break
+        campaigns_with_failure += 1
+        first_seen = format_date_and_revision(campaign.began, campaign.revision)
+    return GroupSummary(
+        id=group.id,
+        signature=signature,
+        other_signatures=other_signatures,
+        status=report.classify_group(group),
+        runs=group.run_count,
+        rate=report.results.estimate_failure_rate(group),
+        builds=group.runs_by_build,
+        build_signatures=group.build_signatures,
+        note=join_known_failure_notes(report.known, group.build_signatures),
+        cells=[format_campaign_configuration_label(report.metadata.cells[index].plan) for index in group.cell_indexes],
+        reason=example.reason,
+        active_faults=_read_faults_active_at_violation(example.run),
+        command=example.command,
+        run=_make_path_relative(example.run, report.folder.parent),
+        scenario=_make_path_relative(example.scenario, report.folder.parent),
+        story=example.story,
+        first_seen=first_seen,
+        last_without=last_without,
+        earlier_campaigns=campaigns_with_failure,
+    )
+
+
+@functools.cache
+def _read_faults_active_at_violation(run_folder: str) -> list[str]:
+    """Returns the names of the faults that were active at a run's violation, or [] if the run cannot be read."""
+    if not run_folder:
+        return []
+    try:
+        run = read_run(Path(run_folder))
+        faults = faults_active_at_violation(run)
+    except (OSError, ValueError):
+        return []
+    # Fault names that mention the leader are replaced if the store has no leader.
+    has_leader = run.metadata.get("plan", {}).get("led", True)
+    aliases = {} if has_leader else LEADERLESS_KIND_NAMES
+    return sorted({aliases.get(fault.kind, fault.kind) or fault.family for fault in faults})
+
+
+def _make_path_relative(path: str, base: Path) -> str:
+    return str(Path(path).relative_to(base)) if path else ""
+
+
+def find_disappeared_failures(
+    report: CampaignReport, groups: Sequence[GroupSummary]
+) -> list[tuple[GroupSummary, CampaignSummary]]:
+    """Returns the failures that the previous campaign had and this one does not.
+
+    Each failure is paired with the previous campaign's summary.
+    """
+    previous = next(read_earlier_campaign_summaries(report.folder, report.metadata.campaign), None)
+    if previous is None:
+        return []
+    current_signatures = {signature for group in groups for signature in group.all_signatures}
+    return [
+        (group, previous)
+        for group in previous.groups
+        if not any(signature_matches(group.signature, signature) for signature in current_signatures)
+    ]

@@ -1,0 +1,278 @@
+"""Defines the result of a comparison of two builds, computes its statistics, and renders it as a table or a page.
+
+With a probability of 95 %, all confidence intervals of a comparison contain the true ratios at the same time.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping, Sequence
+from enum import StrEnum
+from pathlib import Path
+from urllib.parse import quote
+
+import msgspec
+
+from splitbrain.harness.analysis.findings import label_broken_guarantees
+from splitbrain.harness.campaigns.compare.confidence_intervals import ALPHA, Ratio, estimate_paired_ratio
+from splitbrain.harness.campaigns.compare.metrics import METRICS, ComparisonMetric, RunMetrics
+from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.reports.templates import render_html_page, render_markdown_document
+from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.util.stats import Estimate, fisher_exact_p_value
+
+METRIC_KEYS = [metric.key for metric in METRICS]
+PRIMARY_METRIC = "p50"  # The median latency decides when a comparison has enough runs to stop.
+MIN_PAIRS = 8  # With fewer pairs of runs than this, the measurements may agree by chance.
+# Timings on real clusters always vary by about 2.5 % between runs.
+# A smaller measured standard deviation (of the timings' logarithms) is luck, and is raised to this value.
+MIN_REAL_CLUSTER_SPREAD = 0.025
+# A difference in the builds' numbers of violating or unavailable runs is significant below this p-value.
+SIGNIFICANCE_LEVEL = 0.01
+# A run counts as unavailable if less than this fraction of its operations got a response.
+# The timings of such a run are meaningless, and are ignored.
+MIN_AVAILABILITY = 0.1
+MAX_BUILD_NAME_LENGTH = 40
+# The ratio plot has a symmetric axis, such as 1/2 to 2. Its upper end lies between these two values.
+MIN_PLOT_FACTOR = 1.25
+MAX_PLOT_FACTOR = 10.0
+MAX_PRINTED_DETECTABLE_RATIO = 10.0
+
+
+class ComparisonRow(msgspec.Struct, frozen=True):
+    """One row of the comparison table. `ratio` is B divided by A, or None for rows that count runs."""
+
+    name: str
+    unit: str
+    a: Estimate
+    b: Estimate
+    ratio: Ratio | None = None
+
+
+class Comparison(msgspec.Struct, frozen=True):
+    """The result of a comparison of build B with build A. `compare --json` prints it."""
+
+    outcome: Outcome
+    message: str = msgspec.field(name="sentence")
+    a: str
+    b: str
+    seeds: list[int]
+    broken_by_a: list[str]
+    broken_by_b: list[str]
+    same_schedules: bool
+    interrupted: bool
+    rows: list[ComparisonRow]
+    runs: list[RunResult]
+    folder: str
+    wall_seconds: float
+    rate: float = 0.0  # The operations per second during faults. 0 means a quarter of each build's measured throughput.
+
+
+class BuildRuns:
+    """The runs of one of the two builds, with counts of their outcomes."""
+
+    def __init__(self, name: str, runs: Sequence[RunMetrics]) -> None:
+        self.name = name
+        self.runs = runs
+        self.run_count = len(runs)
+        violations = [run.record for run in runs if run.record.outcome == Outcome.VIOLATION]
+        self.broken_guarantees = sorted(
+            {name for record in violations for name in label_broken_guarantees(record.findings)}
+        )
+        self.violation_count = len(violations)
+        self.conclusive_count = sum(map(is_run_conclusive, runs))
+        self.unavailable_count = sum(map(_was_mostly_unavailable, runs))
+
+
+NewSignatureFinder = Callable[[RunResult], Sequence[str]]
+"""Returns the failure signatures of a run that are not in a campaign's list of known failures."""
+
+
+class PairedRuns(msgspec.Struct, frozen=True):
+    """The names of builds A and B, and their runs so far."""
+
+    a: str
+    b: str
+    runs: Sequence[tuple[str, RunMetrics]]  # Each run is tagged with its side, "a" or "b".
+    # Returns a run's failures that are not on the list of known failures.
+    # If this function is set, build B fails the comparison on any such failure, even if build A has it too.
+    find_new_signatures: NewSignatureFinder | None = None
+
+    def select_runs_of_side(self, side: str) -> list[RunMetrics]:
+        return [run for run_side, run in self.runs if run_side == side]
+
+    def split_by_build(self) -> tuple[BuildRuns, BuildRuns]:
+        """Returns the runs of A and of B. The builds are called "A" and "B" if their names are equal or too long."""
+        name_a, name_b = self.a, self.b
+        if name_a == name_b or max(len(name_a), len(name_b)) > MAX_BUILD_NAME_LENGTH:
+            name_a, name_b = "A", "B"
+        return BuildRuns(name_a, self.select_runs_of_side("a")), BuildRuns(name_b, self.select_runs_of_side("b"))
+
+    @property
+    def complete_pairs(self) -> list[tuple[RunMetrics, RunMetrics]]:
+        """Returns the runs of A and B with the same seed. After an interrupt, the last run may have no partner."""
+        b_by_seed = {run.record.seed: run for run in self.select_runs_of_side("b")}
+        return [(a, b_by_seed[a.record.seed]) for a in self.select_runs_of_side("a") if a.record.seed in b_by_seed]
+
+
+class LimitStatus(StrEnum):
+    """Whether the runs show that a metric of B is within the user's limit."""
+
+    KEPT = "kept"
+    EXCEEDED = "exceeded"
+    UNDECIDED = "undecided"
+
+
+def is_run_conclusive(run: RunMetrics) -> bool:
+    return run.record.outcome in {Outcome.PASS, Outcome.VIOLATION}
+
+
+def _was_mostly_unavailable(run: RunMetrics) -> bool:
+    """Returns whether almost no operation of a run got a response, or the run has no metrics at all."""
+    availability = run.metrics["availability"]
+    return math.isnan(availability) or availability < MIN_AVAILABILITY
+
+
+def estimate_metric_ratios_between_builds(pairs: PairedRuns) -> dict[str, Ratio]:
+    """Estimates the ratio of build B to build A for each metric.
+
+    Testing many metrics raises the chance of a false alarm, so the allowed error probability `ALPHA` is divided up.
+    Median latency gets a third, which makes it the most sensitive metric. The other metrics share one half.
+
+    The last sixth is a reserve for stopping early. A comparison stops sooner if its runs happen to agree, and its
+    intervals are then slightly too narrow.
+    """
+    usable_pairs = [pair for pair in pairs.complete_pairs if not any(map(_was_mostly_unavailable, pair))]
+    is_real_cluster = any(run.record.cluster != "sim" for _, run in pairs.runs)
+    ratios = {}
+    for key in METRIC_KEYS:
+        alpha = ALPHA / 3 if key == PRIMARY_METRIC else ALPHA / 2 / (len(METRIC_KEYS) - 1)
+        is_timing = key not in {"availability", "written"}
+        min_spread = MIN_REAL_CLUSTER_SPREAD if is_real_cluster and is_timing else 0.0
+        values_a = [a.metrics[key] for a, _ in usable_pairs]
+        values_b = [b.metrics[key] for _, b in usable_pairs]
+        ratios[key] = estimate_paired_ratio(values_a, values_b, alpha, min_spread)
+    return ratios
+
+
+def is_comparison_decided(pairs: PairedRuns, limits: Mapping[str, float], target_difference: float) -> bool:
+    """Returns whether a comparison of two builds has enough runs to stop.
+
+    The runs must be able to detect a latency difference of `target_difference`. Each of the user's limits must also be
+    clearly kept or clearly exceeded. Whether the builds actually differ does not matter.
+    """
+    if len(pairs.complete_pairs) < MIN_PAIRS:
+        return False
+    ratios = estimate_metric_ratios_between_builds(pairs)
+    if (ratios[PRIMARY_METRIC].min_detectable or math.inf) > 1 + target_difference:
+        return False
+    return LimitStatus.UNDECIDED not in check_performance_limits(*pairs.split_by_build(), ratios, limits).values()
+
+
+def check_performance_limits(
+    a: BuildRuns, b: BuildRuns, ratios: Mapping[str, Ratio], limits: Mapping[str, float]
+) -> dict[str, LimitStatus]:
+    """Checks each metric against the user's limit, such as "B's p99 may be 20 % worse than A's".
+
+    Returns the status by metric name. Metrics that no run measured are left out, such as the failover time if no leader
+    was killed.
+    """
+    statuses: dict[str, LimitStatus] = {}
+    for metric in METRICS:
+        if metric.key not in limits:
+            continue
+        values_a = {run.metrics[metric.key] for run in a.runs}
+        values_b = {run.metrics[metric.key] for run in b.runs}
+        if not any(value > 0 for value in values_a | values_b):
+            continue
+        if {0} in (values_a, values_b):
+            # One build always measured zero, so no ratio exists. The limit is kept only if B is the better build.
+            is_b_better = (values_a == {0}) == metric.more_is_better
+            statuses[metric.name] = LimitStatus.KEPT if is_b_better else LimitStatus.EXCEEDED
+        else:
+            statuses[metric.name] = _check_ratio_against_limit(metric, ratios[metric.key], limits[metric.key])
+    if limits and b.unavailable_count > a.unavailable_count:
+        p_value = fisher_exact_p_value((a.unavailable_count, b.unavailable_count), (a.run_count, b.run_count))
+        statuses["runs that answer"] = LimitStatus.EXCEEDED if p_value < SIGNIFICANCE_LEVEL else LimitStatus.UNDECIDED
+    return statuses
+
+
+def _check_ratio_against_limit(metric: ComparisonMetric, ratio: Ratio, limit: float) -> LimitStatus:
+    if ratio.low is None or ratio.high is None:
+        return LimitStatus.UNDECIDED
+    # Converts the confidence interval so that a value above 1 always means that build B is worse than build A.
+    best_case, worst_case = (1 / ratio.high, 1 / ratio.low) if metric.more_is_better else (ratio.low, ratio.high)
+    if best_case > 1 + limit:
+        return LimitStatus.EXCEEDED
+    if worst_case <= 1 + limit:
+        return LimitStatus.KEPT
+    return LimitStatus.UNDECIDED
+
+
+def format_comparison_table(comparison: Comparison, *, brief: bool = False) -> list[tuple[str, str, str, str, str]]:
+    """Returns the table's cells, starting with the headings. With `brief`, only the ratios show their intervals."""
+    table = [("", f"A: {comparison.a}", f"B: {comparison.b}", "B / A", "visible from")]
+    for row in comparison.rows:
+        name = f"{row.name} ({row.unit})" if row.unit else row.name
+        a, b = (Estimate(row.a.value), Estimate(row.b.value)) if brief else (row.a, row.b)
+        estimates = _format_estimate(a), _format_estimate(b), _format_estimate(row.ratio)
+        table.append((name, *estimates, format_min_detectable_difference(row.ratio)))
+    return table
+
+
+def format_min_detectable_difference(ratio: Ratio | None) -> str:
+    if ratio is None or ratio.min_detectable is None:
+        return ""
+    # After only two or three pairs of runs, the smallest detectable ratio can be too large to be worth printing.
+    if ratio.min_detectable >= MAX_PRINTED_DETECTABLE_RATIO:
+        return "over tenfold"
+    return format_fraction_as_percent(ratio.min_detectable - 1)
+
+
+def format_fraction_as_percent(fraction: float) -> str:
+    return f"{100 * fraction:.2g} %" if fraction < 1 else f"{100 * fraction:.0f} %"
+
+
+def _format_estimate(estimate: Estimate | None) -> str:
+    if estimate is None or estimate.value is None:
+        return "-"
+    if estimate.low is None or estimate.high is None:
+        return f"{estimate.value:.4g}"
+    return f"{estimate.value:.4g}  [{estimate.low:.4g}, {estimate.high:.4g}]"
+
+
+def render_comparison_markdown(comparison: Comparison) -> str:
+    table = format_comparison_table(comparison)
+    return render_markdown_document("comparison.markdown", comparison=comparison, table=table)
+
+
+def render_comparison_page(comparison: Comparison, runs_url: str = "") -> str:
+    """Returns the comparison as an HTML page.
+
+    `runs_url` is the prefix under which `splitbrain serve` shows the runs' folders. By default, they are next to the
+    page.
+    """
+    plotted_rows = [row for row in comparison.rows if row.ratio and row.ratio.value]
+    bounds = [bound for row in plotted_rows if row.ratio for bound in (row.ratio.low, row.ratio.high) if bound]
+    log_range = max([math.log(MIN_PLOT_FACTOR), *(abs(math.log(bound)) for bound in bounds)])
+    log_range = min(log_range, math.log(MAX_PLOT_FACTOR))
+
+    def ratio_to_x_position(ratio: float) -> float:
+        """Maps a ratio to a logarithmic axis from 0 to 100, on which the ratio 1 is at 50."""
+        return 50 + 50 * max(-1.0, min(1.0, math.log(ratio) / log_range))
+
+    return render_html_page(
+        "comparison.html",
+        comparison.outcome,
+        ["serve.css"],
+        title=f"{comparison.a} and {comparison.b}",
+        comparison=comparison,
+        plotted_rows=plotted_rows,
+        x_position=ratio_to_x_position,
+        max_factor=math.exp(log_range),
+        more_is_worse={metric.name: not metric.more_is_better for metric in METRICS},
+        table=format_comparison_table(comparison),
+        format_estimate=_format_estimate,
+        served=bool(runs_url),
+        runs=[(run, f"{runs_url}{quote(Path(run.run).name)}/report.html") for run in comparison.runs],
+    )

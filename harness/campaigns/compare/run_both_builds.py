@@ -1,0 +1,206 @@
+"""Runs two builds at the same time, with the same seeds and faults, in order to compare them.
+
+Before the faults start, the two builds receive load alternately, so that noise from the machine affects both alike (see
+`workloads/alternating_load.py`).
+
+Freshly started clusters also differ for reasons that have nothing to do with the build, such as which node leads and
+where its files are. So pairs of runs are repeated until they could detect a difference of the requested size.
+`verdict.py` decides the outcome.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+import math
+import re
+from collections.abc import Mapping, Sequence
+from functools import partial
+from pathlib import Path
+
+import msgspec
+import pandas as pd
+from msgspec.structs import replace
+
+from splitbrain.harness.adapters.catalog import BUILTIN, compute_store_digest, prepare_adapter
+from splitbrain.harness.campaigns.compare.comparison_result import (
+    METRIC_KEYS,
+    Comparison,
+    NewSignatureFinder,
+    PairedRuns,
+    is_comparison_decided,
+    render_comparison_markdown,
+    render_comparison_page,
+)
+from splitbrain.harness.campaigns.compare.metrics import RunMetrics, compute_run_performance_metrics
+from splitbrain.harness.campaigns.compare.verdict import analyze_comparison
+from splitbrain.harness.campaigns.executors.local_process_pool import LocalProcessPool
+from splitbrain.harness.campaigns.jobs import Job, PlanRunner, run_job, run_test_for_build_comparison
+from splitbrain.harness.config.check_open_file_limit import require_file_descriptors
+from splitbrain.harness.config.plan import (
+    CHAOS,
+    COMPARISON_SIDES,
+    COMPARISON_TURNS_MS,
+    MAX_COMPARISON_BASELINE_SECONDS,
+    Plan,
+)
+from splitbrain.harness.config.plan_validation import validate_plan
+from splitbrain.harness.reports.run_index import write_run_index_page
+from splitbrain.harness.run_dir import ResultsWriteError
+from splitbrain.harness.runner.run_result import RunResult, make_interrupted_result
+from splitbrain.harness.runner.simulate_git_revision import differs_from_loaded_revision, require_compatible_revision
+from splitbrain.harness.util.errors import UsageError, require_known_name
+from splitbrain.harness.util.files import write_atomically
+from splitbrain.harness.util.progress import ProgressReporter
+
+PERCENT_PATTERN = re.compile(r"(\d+(?:\.\d+)?)\s*%?")
+DEFAULT_SEEDS = range(1, 13)
+DEFAULT_TARGET_DIFFERENCE = 0.05
+FAULT_PHASE_SECONDS = 6.0  # Faults last this long, which is enough for a store that elects a leader within one second.
+MIN_OPERATIONS_PER_TURN = 4
+
+
+class ComparisonSpec(msgspec.Struct, frozen=True):
+    """The settings of a comparison of build B with build A."""
+
+    # The settings of each run. If `plan.rate` is 0, each build is loaded with a quarter of its measured throughput.
+    # If `plan.seconds` is 0, a duration that suits the store is chosen.
+    plan: Plan
+    a: str
+    b: str
+    seeds: Sequence[int] = DEFAULT_SEEDS  # Each seed is used for at most one pair of runs.
+    limits: Mapping[str, float] = {}  # A limit of 0.2 means that this metric of B may be 20 % worse than that of A.
+    target_difference: float = DEFAULT_TARGET_DIFFERENCE
+    # Whether to stop before the last seed, once there are enough runs for a clear result.
+    stop_early: bool = True
+
+
+def parse_performance_limits(text: str) -> dict[str, float]:
+    """Parses `20%` or `p99=20%,failover=50%` into the fraction by which each metric may be worse.
+
+    Raises:
+        UsageError: The text is malformed, or names an unknown metric.
+    """
+    limits: dict[str, float] = {}
+    parts = [part.strip() for part in text.split(",") if part.strip()]
+    # Limits for a named metric are applied last, so that they override a limit for all metrics.
+    for part in sorted(parts, key=lambda part: "=" in part):
+        name, equals_sign, percent = part.rpartition("=")
+        match = PERCENT_PATTERN.fullmatch(percent.strip())
+        if match is None:
+            raise UsageError(f"a limit must be like 20% or p99=20%, not {part!r}")
+        keys = [require_known_name("figure", name.strip(), METRIC_KEYS)] if equals_sign else METRIC_KEYS
+        limits |= dict.fromkeys(keys, float(match[1]) / 100)
+    return limits
+
+
+def compare_builds(
+    spec: ComparisonSpec,
+    progress: ProgressReporter,
+    runner: PlanRunner = run_test_for_build_comparison,
+    find_new_signatures: NewSignatureFinder | None = None,
+) -> Comparison:
+    """Runs the plan on both builds, seed by seed, and writes compare.html, compare.md and compare.json.
+
+    Raises:
+        UsageError: The plan is invalid, a build does not exist, or there is no seed.
+        ClusterError: A build is not available, or this machine cannot run such a cluster.
+        ResultsWriteError: The results cannot be written.
+    """
+    plan = prepare_comparison_plan(spec, progress)
+    plan = replace(plan, name=f"compare-{dt.datetime.now(dt.UTC):%Y%m%dT%H%M%S.%fZ}")
+    runs: list[tuple[str, RunMetrics]] = []
+    pairs = PairedRuns(spec.a, spec.b, runs, find_new_signatures)
+    for number, seed in enumerate(spec.seeds, start=1):
+        progress.print_message(f"compare: pair {number} of {len(spec.seeds)}, seed {seed}")
+        records = _run_both_builds(replace(plan, seed=seed, turn_ms=choose_load_time_slice_ms(pairs)), spec, runner)
+        for side, record in zip(COMPARISON_SIDES, records, strict=True):
+            progress.print_message(f"  {side.upper()} = {record.build}: {record.outcome}, {record.reasons[0]}")
+            runs.append((side, compute_run_performance_metrics(record, _make_plan_for_side(plan, side))))
+        if any(record.is_interrupted for record in records):
+            break
+        if spec.stop_early and is_comparison_decided(pairs, spec.limits, spec.target_difference):
+            progress.print_message("compare: these runs are enough to detect a difference of the requested size")
+            break
+    folder = Path(plan.out).absolute() / plan.name
+    comparison = analyze_comparison(pairs, folder, spec.limits, plan.rate, spec.target_difference)
+    _write_comparison_files(comparison, folder)
+    return comparison
+
+
+def _write_comparison_files(comparison: Comparison, folder: Path) -> None:
+    try:
+        as_json = msgspec.json.format(msgspec.json.encode(comparison), indent=1).decode()
+        write_atomically(folder / "compare.json", f"{as_json}\n")
+        write_atomically(folder / "compare.md", render_comparison_markdown(comparison))
+        write_atomically(folder / "compare.html", render_comparison_page(comparison))
+        write_run_index_page(folder.parent)
+    except OSError as error:
+        raise ResultsWriteError(f"cannot write the comparison to {folder}: {error.strerror or error}") from error
+
+
+def prepare_comparison_plan(spec: ComparisonSpec, progress: ProgressReporter) -> Plan:
+    """Validates both builds, and returns the run settings with the duration filled in.
+
+    Raises the same errors as `compare_builds`.
+    """
+    plan = replace(spec.plan, seconds=spec.plan.seconds or MAX_COMPARISON_BASELINE_SECONDS + FAULT_PHASE_SECONDS)
+    if not spec.seeds:
+        raise UsageError("a comparison needs at least one seed")
+    for build in (spec.a, spec.b):
+        validate_plan(replace(plan, build=build))
+        # Computing the digest raises an error if the build does not exist.
+        compute_store_digest(plan.system, build, plan.cluster, progress.print_message, plan.options)
+        if plan.cluster == "sim" and differs_from_loaded_revision(build):
+            require_compatible_revision(build)
+    require_file_descriptors(plan)
+    if spec.plan.seconds or plan.system == BUILTIN or not plan.faults:
+        return plan
+    settings = {"cluster": plan.cluster, "seed": 1}
+    adapter = prepare_adapter(plan.system, spec.b, settings, progress.print_message, plan.options)
+    fault_seconds = FAULT_PHASE_SECONDS * max(1.0, adapter.capabilities.time_scale)
+    return replace(plan, seconds=MAX_COMPARISON_BASELINE_SECONDS + fault_seconds)
+
+
+def should_alternate_load_between_builds(plan: Plan) -> bool:
+    """Returns whether the two builds receive load in alternating time slots at the start of their runs.
+
+    Alternating cancels out noise from the machine. The simulator has no such noise, and `--faults chaos` leaves no
+    fault-free period for it.
+    """
+    return plan.cluster != "sim" and CHAOS not in plan.faults
+
+
+def choose_load_time_slice_ms(pairs: PairedRuns) -> int:
+    """Chooses how many milliseconds each build receives load before it is the other build's turn.
+
+    The result is the shortest turn that fits several operations, so that few operations extend into the next turn.
+    """
+    latency_ms = pd.Series([run.metrics["p50"] for _, run in pairs.runs], dtype=float).median()
+    for turn_ms in COMPARISON_TURNS_MS:
+        if math.isnan(latency_ms) or turn_ms >= MIN_OPERATIONS_PER_TURN * latency_ms:
+            return turn_ms
+    return COMPARISON_TURNS_MS[-1]
+
+
+def _make_plan_for_side(plan: Plan, side: str) -> Plan:
+    return replace(plan, side=side) if should_alternate_load_between_builds(plan) else plan
+
+
+def _run_both_builds(plan: Plan, spec: ComparisonSpec, runner: PlanRunner) -> list[RunResult]:
+    """Runs the plan on both builds at the same time. Ctrl-C interrupts both runs."""
+    pool = LocalProcessPool(job_runner=partial(run_job, runner=runner))
+    for index, (side, build) in enumerate(zip(COMPARISON_SIDES, (spec.a, spec.b), strict=True)):
+        side_plan = _make_plan_for_side(replace(plan, build=build), side)
+        # A campaign simulates each failure several more times in order to group similar failures.
+        # `is_rerun=True` turns that off, because a comparison does not group failures.
+        pool.submit_job(Job(index, 0, side_plan, (plan.seed,), is_rerun=True))
+    records: dict[int, RunResult] = {}
+    while pool.count_active_jobs():
+        try:
+            records |= {result.cell: result.record for result in pool.poll_results()}
+        except KeyboardInterrupt:
+            pool.interrupt_jobs()
+    # Each run creates one of these files to tell the other run that its cluster is ready.
+    for ready_file in Path(plan.out, plan.name).glob(f".?-{plan.seed}"):
+        ready_file.unlink()
+    return [records.get(index) or make_interrupted_result(plan) for index in range(len(COMPARISON_SIDES))]

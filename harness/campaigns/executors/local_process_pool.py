@@ -1,0 +1,239 @@
+"""Defines the interface of worker pools, and a pool that forks one local process per job.
+
+A simulated run uses one core. The CPU use of a real cluster is not known in advance, so the first run on each type of
+cluster gets the whole machine and is measured. Every worker process dies together with its parent.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import sys
+import time
+import traceback
+from collections.abc import Callable
+from multiprocessing import connection, get_context
+from multiprocessing.process import BaseProcess
+from pathlib import Path
+from typing import Protocol
+
+import msgspec
+
+from splitbrain.harness.campaigns.jobs import (
+    Job,
+    JobResult,
+    convert_run_to_seed_result,
+    is_interrupted_without_violation,
+    make_result_for_unstarted_run,
+    run_job,
+)
+from splitbrain.harness.process.pdeathsig import die_with_parent
+from splitbrain.harness.run_dir import ResultsWriteError
+from splitbrain.harness.runner.run_result import RunResult, make_interrupted_result
+from splitbrain.harness.util.signals import reset_interrupts_after_fork
+from splitbrain.harness.util.text import escape_for_terminal
+
+MIN_CORES_PER_JOB = 0.5
+OVERCOMMIT_CORES = 0.25  # Parallel jobs may exceed the machine's CPU capacity by this many cores.
+POLL_TIMEOUT_SECONDS = 0.5
+JOB_TIMEOUT_MARGIN_SECONDS = 600.0
+PROC_STAT = Path("/proc/stat")
+
+JobRunner = Callable[[Job], JobResult]
+
+
+class WorkerPool(Protocol):
+    """Runs jobs in the background."""
+
+    def lacks_cluster(self, _cluster: str) -> bool:
+        """Returns whether no worker can run this type of cluster at the moment."""
+        return False
+
+    def has_capacity_for(self, job: Job, /) -> bool:
+        """Returns whether the job can start now."""
+
+    def submit_job(self, job: Job) -> None:
+        """Starts the job without waiting for its result."""
+
+    def poll_results(self) -> list[JobResult]:
+        """Returns the results since the last call, and waits briefly if there are none. Raises `ResultsWriteError`."""
+
+    def cancel_unrunnable_jobs(self) -> list[Job]:
+        """Cancels and returns the submitted jobs that no worker can start. This is called when the campaign ends."""
+        return []
+
+    def count_active_jobs(self) -> int:
+        """Returns the number of submitted jobs whose results have not been collected yet."""
+
+    def interrupt_jobs(self) -> None:
+        """Interrupts all jobs. A run in progress heals its faults, and its history so far is checked."""
+
+
+class _JobProcess(msgspec.Struct):
+    """A forked process and the job that it runs."""
+
+    job: Job
+    process: BaseProcess
+    result_pipe: connection.Connection
+    reserved_cores: float
+    started_at: float
+    timeout_seconds: float
+    # This is set only if the job has the machine to itself, so that its CPU use can be measured.
+    machine_cpu_seconds_at_start: float | None
+    interrupted: bool = False
+
+
+class LocalProcessPool(WorkerPool):
+    """Runs each job in a forked process, with as many at the same time as the machine's cores allow."""
+
+    def __init__(self, timeout_seconds: float = 0.0, cores: int = 0, job_runner: JobRunner = run_job) -> None:
+        self._cores = cores or os.cpu_count() or 1
+        self._timeout_seconds = timeout_seconds
+        self._job_runner = job_runner
+        self._workers: list[_JobProcess] = []
+        self._cores_by_cluster: dict[str, float] = {"sim": 1.0}
+        self._pending_error: ResultsWriteError | None = None
+
+    def _estimate_cores_needed(self, job: Job) -> float:
+        return self._cores_by_cluster.get(job.plan.cluster, float(self._cores))
+
+    def has_capacity_for(self, job: Job) -> bool:
+        if not self._workers:
+            return True
+        reserved_cores = sum(worker.reserved_cores for worker in self._workers)
+        return reserved_cores + self._estimate_cores_needed(job) <= self._cores + OVERCOMMIT_CORES
+
+    def submit_job(self, job: Job) -> None:
+        # A forked process needs no imports, and forking is safe because this process has no threads.
+        context = get_context("fork")
+        read_end, write_end = context.Pipe(duplex=False)
+        process = context.Process(target=_run_job_in_child, args=(job, self._job_runner, write_end, os.getpid()))
+        process.start()
+        write_end.close()
+        is_measured = job.plan.cluster not in self._cores_by_cluster
+        worker = _JobProcess(
+            job=job,
+            process=process,
+            result_pipe=read_end,
+            reserved_cores=self._estimate_cores_needed(job),
+            started_at=time.monotonic(),
+            timeout_seconds=compute_job_timeout_seconds(job, self._timeout_seconds),
+            machine_cpu_seconds_at_start=read_machine_cpu_seconds() if is_measured else None,
+        )
+        self._workers.append(worker)
+
+    def poll_results(self) -> list[JobResult]:
+        if self._pending_error is not None:
+            pending_error, self._pending_error = self._pending_error, None
+            raise pending_error
+        ready_pipes = connection.wait([worker.result_pipe for worker in self._workers], timeout=POLL_TIMEOUT_SECONDS)
+        results = []
+        for worker in list(self._workers):
+            is_ready = worker.result_pipe in ready_pipes
+            timed_out = not is_ready and time.monotonic() > worker.started_at + worker.timeout_seconds
+            if timed_out:
+                worker.process.kill()
+            elif not is_ready:
+                continue
+            try:
+                results.append(self._reap_worker(worker, timed_out=timed_out))
+            except ResultsWriteError as error:
+                # The error is saved and raised by the next poll, so that this poll can still return the other workers'
+                # results.
+                self._pending_error = error
+        return [result for result in results if result is not None]
+
+    def _reap_worker(self, worker: _JobProcess, *, timed_out: bool) -> JobResult | None:
+        """Waits for a worker process to exit, and returns its job's result.
+
+        Returns None if the job was interrupted before it had a verdict.
+        """
+        self._workers.remove(worker)
+        result: JobResult | Exception | None = None
+        if not timed_out:
+            with contextlib.suppress(EOFError):
+                result = worker.result_pipe.recv()
+        worker.result_pipe.close()
+        worker.process.join()
+        if isinstance(result, Exception):
+            raise result
+        if worker.interrupted and (result is None or is_interrupted_without_violation(result.record)):
+            return None
+        if result is None:
+            cause = _describe_process_exit(worker.process)
+            if timed_out:
+                cause = f"was killed after {worker.timeout_seconds:.0f} s, its time limit"
+            return make_failed_job_result(worker.job, f"the process of this run {cause}")
+        if worker.machine_cpu_seconds_at_start is not None:
+            cpu_seconds = read_machine_cpu_seconds() - worker.machine_cpu_seconds_at_start
+            cores = cpu_seconds / (time.monotonic() - worker.started_at)
+            self._cores_by_cluster[worker.job.plan.cluster] = min(max(cores, MIN_CORES_PER_JOB), float(self._cores))
+        return result
+
+    def count_active_jobs(self) -> int:
+        return len(self._workers) + (self._pending_error is not None)
+
+    def interrupt_jobs(self) -> None:
+        for worker in self._workers:
+            worker.interrupted = True
+            if worker.job.keeps_folder and worker.process.pid is not None:
+                os.kill(worker.process.pid, signal.SIGINT)
+            else:
+                worker.process.kill()
+
+
+def compute_job_timeout_seconds(job: Job, configured_seconds: float) -> float:
+    """Returns the campaign's configured timeout, or, if that is 0, a generous timeout based on the job's length."""
+    return configured_seconds or 10 * job.plan.seconds * len(job.seeds) + JOB_TIMEOUT_MARGIN_SECONDS
+
+
+def make_failed_job_result(job: Job, reason: str) -> JobResult:
+    """Returns the result for a job that could not finish because of an infrastructure error."""
+    return _wrap_in_job_result(job, make_result_for_unstarted_run(job.plan, reason))
+
+
+def _wrap_in_job_result(job: Job, record: RunResult) -> JobResult:
+    return JobResult(job.cell, job.number, record, [convert_run_to_seed_result(record)], is_rerun=job.is_rerun)
+
+
+def _describe_process_exit(process: BaseProcess) -> str:
+    exit_code = process.exitcode or 0
+    if exit_code < 0:
+        return f"was killed by signal {-exit_code}, perhaps for lack of memory"
+    return f"exited with status {exit_code}"
+
+
+def _run_job_in_child(job: Job, job_runner: JobRunner, result_pipe: connection.Connection, parent_pid: int) -> None:
+    """Runs one job in a forked process. Ctrl-C on the terminal reaches only the parent, which forwards it."""
+    os.setpgid(0, 0)
+    die_with_parent(parent_pid)
+    exit_status = 1
+    try:
+        reset_interrupts_after_fork()
+        result_pipe.send(job_runner(job))
+        exit_status = 0
+    except ResultsWriteError as error:
+        result_pipe.send(error)
+    except KeyboardInterrupt:
+        # If a whole group of processes was signalled, the parent forwards the signal a second time. That second signal
+        # must not interrupt the sending of the result.
+        for signal_number in (signal.SIGINT, signal.SIGTERM):
+            signal.signal(signal_number, signal.SIG_IGN)
+        result_pipe.send(_wrap_in_job_result(job, make_interrupted_result(job.plan)))
+    except BaseException:  # noqa: BLE001 - the parent sees only the exit status, so the traceback is printed here
+        sys.stderr.write(escape_for_terminal(traceback.format_exc()))
+    finally:
+        result_pipe.close()
+        sys.stderr.flush()
+        os._exit(exit_status)
+
+
+def read_machine_cpu_seconds() -> float:
+    """Returns the busy time of all cores together. In a container, /proc/stat may report the time of the host."""
+    try:
+        totals = PROC_STAT.read_text(encoding="ascii").splitlines()[0]
+        user, nice, system, _idle, _iowait, *interrupt_ticks = map(int, totals.split()[1:8])
+    except (OSError, ValueError):
+        return 0.0
+    return (user + nice + system + sum(interrupt_ticks)) / os.sysconf("SC_CLK_TCK")

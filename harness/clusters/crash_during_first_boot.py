@@ -1,0 +1,262 @@
+"""Kills a node in the middle of its very first start, to test whether the node can start again afterwards.
+
+The node is killed at a crash point, which is a file system call such as a certain fsync or rename.
+
+The crash happens before the cluster has formed, so the main loop cannot inject it. Afterwards the crash is added to the
+schedule as a fault with the phase `first-start`. The loop only reports that fault, and a replay finds it there.
+
+If the node cannot start after the crash, that counts as a failure of the store. So a search over many runs begins with
+one run in which the first start is undisturbed. That run reveals the crash points, and shows that the node starts when
+it is not crashed.
+"""
+
+from __future__ import annotations
+
+import re
+import shutil
+import time
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from random import Random
+
+import msgspec
+
+from splitbrain.harness.analysis.run_log import NodeExit, RunLog
+from splitbrain.harness.cluster import Fault, FaultProgress
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.disk.crash_coverage import CoverageRecord, CrashAttempt, CrashChoice, CrashCoverage, NodePhase
+from splitbrain.harness.disk.disk_fault_interface import Disks, TrapMode
+from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.faults.cluster_access_for_faults import FaultContext
+from splitbrain.harness.faults.crash import CRASH
+from splitbrain.harness.faults.crash_at_syscall import (
+    CRASH_METHODS,
+    SYSCALL_TIMEOUT_SECONDS,
+    build_syscall_trap_for_crash,
+)
+from splitbrain.harness.faults.describe_crash import FIRST_START_ADVICE, Crash, crashes_to_parameters, describe_crashes
+from splitbrain.harness.faults.fault_type import shuffled_copy
+from splitbrain.harness.faults.targets import resolve_targets
+from splitbrain.harness.faults.validate_crash_parameters import validate_crash_parameters
+from splitbrain.harness.nodes.cluster_node import ClusterNode, NodeProgram
+from splitbrain.harness.outcome import Check
+from splitbrain.harness.util.errors import HostError
+
+FAULT_ID = f"{CRASH.name}-0"
+# The crash is a plain kill, not a simulated power cut, so the node keeps its unsynced data.
+# A power cut would be unfair here: the adapter's set-up scripts may write files without syncing them.
+CRASH_KIND = "kill"
+# Once every possible crash during a first start has been tried, only this fraction of runs repeats one.
+REPEAT_SHARE = 1 / 4
+POLL_INTERVAL_SECONDS = 0.05
+START_TIMEOUT_SECONDS = 20.0
+# A node has finished starting if it accepts connections and has made no new kind of file system call for this long.
+QUIET_SECONDS = 1.0
+# A crashed node gets several tries to start, because some stores repair their files, exit, and expect a restart.
+MAX_START_ATTEMPTS = 3
+SHELLS = frozenset({"sh", "ash", "bash", "busybox", "csh", "dash", "fish", "ksh", "mksh", "tcsh", "zsh"})
+MAX_SHEBANG_BYTES = 256
+
+
+class FirstStart:
+    """Defines the hooks for crashing a node while it starts for the first time. In this base class they do nothing.
+
+    The cluster calls `inspect_program` and `arm_crash_trap` before it starts its nodes, and `crash_and_restart_node`
+    while the nodes are starting.
+    """
+
+    def __init__(self) -> None:
+        # `crash_coverage` records at which file system calls nodes were crashed. The run's other crash faults share it.
+        self.crash_coverage = CrashCoverage()
+
+    def inspect_program(self, program: NodeProgram) -> None:
+        """Looks at a node's command line, and decides whether crashing this node should be skipped."""
+
+    def arm_crash_trap(self, disks: Disks | None) -> None:
+        """Tells the interceptor of file system calls to stop the node when it makes the chosen call."""
+
+    def crash_and_restart_node(self, context: FaultContext) -> None:
+        """Waits until the node reaches the crash point, kills the node there, and starts it again."""
+
+    def add_to_schedule(self, log: RunLog) -> None:
+        """Adds the crash that has happened to the run's fault schedule, so that a replay repeats it."""
+
+    def record_failed_opening(self, log: RunLog) -> None:
+        """Records the crash in the run log if the run failed before the main loop, which normally records it."""
+
+
+class FirstStartCrash(FirstStart):
+    """Kills one node while it starts for the first time, at a chosen file system call."""
+
+    def __init__(self, fault: Fault, choice: CrashChoice, plan: Plan, *, is_scheduled: bool = False) -> None:
+        """Prepares the crash. `is_scheduled` is True if it comes from the user's fault schedule or from a replay."""
+        super().__init__()
+        self._fault = fault
+        self._choice = choice
+        self._time_scale = max(1.0, plan.time_scale)
+        self._node = resolve_targets(fault, "", plan.node_ids)[0]
+        self._is_scheduled = is_scheduled
+        self._is_skipped = False
+        self._is_armed = False
+        self._crash: Crash | None = None
+        # `_failed_start` describes the node's last exit, if all attempts to restart it after the crash have failed.
+        self._failed_start: NodeExit | None = None
+
+    def inspect_program(self, program: NodeProgram) -> None:
+        """Cancels a randomly generated crash if the node is started by a shell script.
+
+        The adapter's author usually wrote that script. If it cannot resume after a crash, the store is not to blame.
+        """
+        if program.name == self._node and not self._is_scheduled:
+            self._is_skipped = is_shell_command(program.command, program.environment)
+
+    def arm_crash_trap(self, disks: Disks | None) -> None:
+        if disks is not None and not self._is_skipped:
+            disks.arm_trap(self._node, build_syscall_trap_for_crash(self._choice, CRASH_KIND))
+            self._is_armed = True
+
+    def crash_and_restart_node(self, context: FaultContext) -> None:
+        if not self._is_armed:
+            return
+        node, disks = context.nodes[self._node], context.disks
+        try:
+            self._await_trap_or_startup(node, disks)
+        except HostError:
+            # The kernel cannot intercept system calls here. A later check reports that crash faults are unsupported.
+            return
+        point = disks.close_trap(self._node)
+        seen_points = disks.trap_state(self._node).seen
+        method = self._choice.method_at(point) if point else None
+        if point is not None and method is not None:
+            self._crash = Crash(NodePhase.FIRST_START, method, point)
+            context.crash_coverage.add_attempt(CrashAttempt(NodePhase.FIRST_START, method, point, seen_points))
+            if CRASH_METHODS[CRASH_KIND][method] is TrapMode.AFTER:
+                _wait_until(lambda: disks.trap_state(self._node).has_stopped, SYSCALL_TIMEOUT_SECONDS)
+            node.kill()
+            node.await_exit()
+            self._restart_after_crash(node, context)
+        elif node.is_serving:
+            default_method = next(iter(CRASH_METHODS[CRASH_KIND]))
+            missed = CrashAttempt(NodePhase.FIRST_START, default_method, None, seen_points, self._choice.wanted)
+            context.crash_coverage.add_attempt(missed)
+        disks.disarm_trap(self._node)
+
+    def add_to_schedule(self, log: RunLog) -> None:
+        if self._crash is not None:
+            parameters = {**self._fault.parameters, **crashes_to_parameters([self._crash])}
+            pinned_fault = msgspec.structs.replace(self._fault, parameters=parameters)
+            log.schedule = (pinned_fault, *(other for other in log.schedule if other.id != pinned_fault.id))
+
+    def record_failed_opening(self, log: RunLog) -> None:
+        if self._crash is None or log.fault_steps:
+            return
+        self.add_to_schedule(log)
+        resolved = {"nodes": [self._node]}
+        evidence = {"point": self._crash.point}
+        log.fault_steps.append(FaultProgress(self._fault.id, FaultPhase.REQUESTED, 0, resolved))
+        log.fault_steps.append(FaultProgress(self._fault.id, FaultPhase.TOOK_EFFECT, 0, resolved, evidence))
+        if self._failed_start is not None:
+            log.failed_starts[self._node] = self._failed_start
+            log.unresponsive_nodes = [(workload, self._node) for workload in log.plan.workloads]
+        elif log.findings_of_checks(Check.INFRASTRUCTURE_ERROR):
+            cause = describe_crashes(self._node, crashes_to_parameters([self._crash]))
+            log.add_infrastructure_error(f"before that, {cause}; {FIRST_START_ADVICE}")
+
+    def _restart_after_crash(self, node: ClusterNode, context: FaultContext) -> None:
+        node.allow_exit(self._fault.id, excuse_log=False)
+        for _ in range(MAX_START_ATTEMPTS):
+            # This trap never fires. It only lists the node's file system calls, which show when the start-up is over.
+            context.disks.arm_trap(
+                self._node, build_syscall_trap_for_crash(CrashChoice(NodePhase.FIRST_START, {}), CRASH_KIND)
+            )
+            node.start()
+            self._await_trap_or_startup(node, context.disks)
+            if node.runtime.exit_status() is None:
+                break
+            node.mark_down()
+        node.forbid_exit(self._fault.id)
+        if node.is_down:
+            self._failed_start = NodeExit(0, {"code": node.runtime.exit_status(), **node.output.exit_details()})
+            context.on_unexpected_exit(node)
+
+    def _await_trap_or_startup(self, node: ClusterNode, disks: Disks) -> None:
+        """Waits until the node has stopped at the chosen file system call, has exited, or has finished starting."""
+        point_count = 0
+        last_activity = time.monotonic()
+
+        def is_startup_over() -> bool:
+            nonlocal point_count, last_activity
+            state = disks.trap_state(self._node)
+            if len(state.seen) > point_count or not node.is_serving:
+                point_count = len(state.seen)
+                last_activity = time.monotonic()
+            is_quiet = time.monotonic() - last_activity > QUIET_SECONDS * self._time_scale
+            return state.fired_at is not None or node.runtime.exit_status() is not None or is_quiet
+
+        _wait_until(is_startup_over, START_TIMEOUT_SECONDS * self._time_scale)
+
+
+def plan_crash_during_first_boot(log: RunLog, earlier_runs: CoverageRecord | None) -> FirstStart:
+    """Decides whether, and at which file system call, a node is killed during its very first start.
+
+    A crash in the fault schedule has priority. Otherwise this function may generate a crash, but only if `earlier_runs`
+    is given. `earlier_runs` lists the file system calls at which earlier runs have crashed nodes. Raises
+    `ClusterError`.
+    """
+    for fault in log.schedule:
+        if fault.family == CRASH.name and fault.parameters.get("phase") == NodePhase.FIRST_START:
+            return _plan_scheduled_crash(fault, log.plan)
+    if earlier_runs is None:
+        return FirstStart()
+    rng = Random(f"{log.plan.seed}/nemesis/first-start")  # noqa: S311 - A schedule needs no secure randomness.
+    parameters = {"order": shuffled_copy(rng, log.plan.node_ids)}
+    fault = Fault(FAULT_ID, CRASH.name, CRASH_KIND, ("one",), parameters, log.baseline_end_ns, log.baseline_end_ns + 1)
+    phase_record = earlier_runs.phases.get(NodePhase.FIRST_START)
+    if phase_record is None:
+        return FirstStartCrash(fault, CrashChoice(NodePhase.FIRST_START, {}), log.plan)
+    if not phase_record.has_untried_points and rng.random() >= REPEAT_SHARE:
+        return FirstStart()
+    coverage = CrashCoverage()
+    coverage.resume_from(earlier_runs)
+    choice = coverage.choose_next_crash([NodePhase.FIRST_START], list(CRASH_METHODS[CRASH_KIND]))
+    return FirstStartCrash(fault, choice, log.plan)
+
+
+def _plan_scheduled_crash(fault: Fault, plan: Plan) -> FirstStartCrash:
+    validate_crash_parameters(fault)
+    method = fault.parameters.get("method", next(iter(CRASH_METHODS[CRASH_KIND])))
+    if "point" in fault.parameters:
+        choice = CrashChoice(NodePhase.FIRST_START, {fault.parameters["point"]: method})
+    else:
+        choice = CrashCoverage().choose_next_crash([NodePhase.FIRST_START], [method])
+    return FirstStartCrash(fault, choice, plan, is_scheduled=True)
+
+
+def is_shell_command(command: Sequence[str], environment: Mapping[str, str]) -> bool:
+    """Returns whether a command starts a shell or a shell script, directly or through `env`."""
+    executable = _find_executable_after_env(command)
+    if executable is None:
+        return False
+    if Path(executable).name in SHELLS or Path(executable).suffix == ".sh":
+        return True
+    try:
+        with Path(shutil.which(executable, path=environment.get("PATH")) or executable).open("rb") as file:
+            first_line = file.readline(MAX_SHEBANG_BYTES).decode(errors="replace")
+    except OSError:
+        # The executable may exist only inside a container image, where its shebang cannot be read.
+        return False
+    if not first_line.startswith("#!"):
+        return False
+    interpreter = _find_executable_after_env(first_line[2:].split())
+    return interpreter is not None and Path(interpreter).name in SHELLS
+
+
+def _find_executable_after_env(command: Sequence[str]) -> str | None:
+    """Returns the first argument that is neither `env` itself, nor one of its options or variable assignments."""
+    return next((argument for argument in command if not re.fullmatch(r"(.*/)?env|-.*|\w+=.*", argument)), None)
+
+
+def _wait_until(condition: Callable[[], bool], timeout_seconds: float) -> None:
+    deadline = time.monotonic() + timeout_seconds
+    while not condition() and time.monotonic() < deadline:
+        time.sleep(POLL_INTERVAL_SECONDS)

@@ -1,0 +1,157 @@
+"""Prints the results of runs for the terminal, and converts them to an exit status."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Sequence
+from pathlib import Path
+
+from rich.markup import escape
+from rich.table import Column, Table
+
+from splitbrain.harness.analysis.findings import (
+    EXIT_STATUS,
+    Finding,
+    format_outcome_counts,
+    sort_root_causes_first,
+    worst_outcome,
+)
+from splitbrain.harness.commands.run_multiple_seeds import group_violations
+from splitbrain.harness.commands.terminal_output import (
+    make_stdout_console,
+    print_client_errors,
+    print_lines_with_label,
+    print_plain,
+    print_verdict,
+)
+from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING
+from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.reports.fault_coverage_text import format_fault_coverage_lines
+from splitbrain.harness.reports.format_findings import describe_failure_signature, format_finding_for_terminal
+from splitbrain.harness.reports.rule_descriptions import find_violated_rule
+from splitbrain.harness.reports.run_loader import read_run
+from splitbrain.harness.reports.run_report import VISUALISER_FILE
+from splitbrain.harness.reports.violation_causes import explain_violation_causes
+from splitbrain.harness.run_dir import relative_to_cwd
+from splitbrain.harness.runner.run_result import RunResult
+from splitbrain.harness.sim.coverage.counters import Coverage, coverage_rows
+from splitbrain.harness.util.program_name import PROGRAM
+from splitbrain.harness.util.text import PROPERTY_STATUS_LABELS, format_count, join_with_and
+
+MAX_PRINTED_FINDINGS = 6
+
+
+def exit_status_for_runs(records: Sequence[RunResult]) -> int:
+    """Returns the status of the worst outcome. After Ctrl-C, that is inconclusive unless a violation was found."""
+    outcome = worst_outcome(record.outcome for record in records)
+    if outcome != Outcome.VIOLATION and any(record.is_interrupted for record in records):
+        outcome = Outcome.INCONCLUSIVE
+    return EXIT_STATUS[outcome]
+
+
+def print_run_result(record: RunResult, *, with_properties: bool = False, with_coverage: bool = True) -> None:
+    """Prints a run's outcome with its reasons, then its statistics, and then the paths and commands for a follow-up."""
+    print_findings(record.outcome, record.findings)
+    if record.outcome == Outcome.VIOLATION:
+        if record.run and Path(record.run, "run.json").is_file():
+            print_lines_with_label("led to it", *explain_violation_causes(read_run(Path(record.run))))
+        if rule := find_violated_rule(record.findings):
+            print_lines_with_label("the rule", f"{rule.statement} ({rule.source})")
+    console = make_stdout_console()
+    if record.adapter_check_skipped:
+        console.print(f"[yellow]caution[/]     {ADAPTER_CHECK_SKIPPED_WARNING}")
+    for warning in record.adapter_warnings:
+        console.print(f"[yellow]caution[/]     the adapter may be wrong: {escape(warning)}")
+    print_lines_with_label("operations", ", ".join(f"{count} {type_}" for type_, count in record.operations.items()))
+    print_client_errors(record.client_errors, record.outcome)
+    if record.coverage and with_coverage:
+        print_lines_with_label("coverage", *format_fault_coverage_lines(record.coverage, record.crash_points))
+    if with_properties:
+        for consensus_property in record.promises:
+            status = PROPERTY_STATUS_LABELS[consensus_property.holds]
+            print_lines_with_label(status, f"{consensus_property.name}: {consensus_property.evidence}")
+    _print_pages_and_commands(record)
+
+
+def print_findings(outcome: Outcome, findings: Sequence[Finding]) -> None:
+    """Prints the outcome with the most important finding, then further findings, each with one fact per line."""
+    (headline, *facts), *other_findings = map(format_finding_for_terminal, sort_root_causes_first(findings))
+    details = [f"    {fact}" for fact in facts]
+    for other_headline, *other_facts in other_findings[: MAX_PRINTED_FINDINGS - 1]:
+        details += [other_headline, *(f"    {fact}" for fact in other_facts)]
+    if len(findings) > MAX_PRINTED_FINDINGS:
+        details.append(f"and {format_count(len(findings) - MAX_PRINTED_FINDINGS, 'more reason')}, in run.json")
+    print_verdict(outcome, headline, details)
+
+
+def _print_pages_and_commands(record: RunResult) -> None:
+    page = Path(record.run, "report.html")
+    if page.is_file():
+        print_lines_with_label("report", str(page))
+    else:
+        print_lines_with_label("report", f"not written; try {shlex.join([PROGRAM, 'report', record.run])}")
+    if (visualiser := page.with_name(VISUALISER_FILE)).is_file():
+        print_lines_with_label("visualiser", str(visualiser))
+    print_lines_with_label("again", record.command)
+    # On real nodes, `--faults chaos` chooses faults based on what earlier runs have tried.
+    # Repeating the command would inject different faults, so the `replay` command is printed.
+    if (record.cluster == "sim" or record.coverage) and record.outcome == Outcome.VIOLATION and record.run:
+        print_lines_with_label("replay", shlex.join([PROGRAM, "replay", relative_to_cwd(Path(record.run))]))
+
+
+def print_results_of_runs(records: Sequence[RunResult]) -> None:
+    """Prints the results of several consecutive runs, and then their overall outcome.
+
+    Passing runs are omitted, except for the last run, whose output says which faults have been tried so far. A run that
+    only repeats the violations of earlier runs is shortened to two lines.
+    """
+    numbers_by_signature = group_violations(records)
+    first_examples = {numbers[0] for numbers in numbers_by_signature.values()}
+    repeats = {number for numbers in numbers_by_signature.values() for number in numbers} - first_examples
+    for number, record in enumerate(records, 1):
+        is_last = number == len(records)
+        if record.outcome == Outcome.PASS and not is_last:
+            continue
+        print_plain(f"run {number}, seed {record.seed}")
+        if number in repeats and not is_last:
+            print_verdict(Outcome.VIOLATION, f"as in an earlier run; results in {record.run}")
+        else:
+            print_run_result(record, with_coverage=is_last)
+        print_plain()
+    outcomes = [record.outcome for record in records]
+    details = []
+    for signature, numbers in numbers_by_signature.items():
+        noun = "run" if len(numbers) == 1 else "runs"
+        details.append(
+            f"{noun} {join_with_and([str(number) for number in numbers])}: {describe_failure_signature(signature)}"
+        )
+        details.append(f"    {relative_to_cwd(Path(records[numbers[0] - 1].run))}")
+    print_verdict(
+        worst_outcome(outcomes), f"{format_count(len(records), 'run')}: {format_outcome_counts(outcomes)}", details
+    )
+
+
+def print_simulator_coverage(coverage: Coverage, *, list_probes: bool) -> None:
+    """Prints how many of the simulator's coverage probes (markers for rare situations) the runs have reached.
+
+    Optionally, also prints a table of all probes.
+    """
+    rows = coverage_rows(coverage)
+    hit_rows = [row for row in rows if row.hits]
+    summary = f"{len(hit_rows)} of {len(rows)} situations of the protocol were reached"
+    if not list_probes:
+        print_lines_with_label("coverage", f"{summary}; --situations lists them")
+        return
+    print_lines_with_label("coverage", summary)
+    columns = Column("situation"), Column("runs", justify="right"), Column("times", justify="right"), Column("")
+    table = Table(*columns, box=None, pad_edge=False, padding=(0, 2, 0, 0))
+    for row in hit_rows:
+        table.add_row(row.name, str(row.runs), str(row.hits), f"[dim]{escape(row.description)}[/]")
+    for row in rows:
+        if not row.hits:
+            table.add_row(
+                f"[yellow]{row.name}[/]", "", "[yellow]never reached[/]", f"[dim]{escape(row.description)}[/]"
+            )
+    make_stdout_console().print(table)
+    states = format_count(len(coverage.states), "abstract state")
+    print_plain(f"{states}, {format_count(len(coverage.transitions), 'transition')} between them")

@@ -1,0 +1,101 @@
+"""Defines the options that many commands share, and prints their results as JSON or as text for the terminal."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable
+from typing import Annotated
+
+import msgspec
+import typer
+from rich.console import Console
+from rich.markup import escape
+
+from splitbrain.checker import terminal_escaping
+from splitbrain.harness.analysis.client_errors import ClientError, select_client_errors_to_show
+from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.util.errors import UsageError
+from splitbrain.harness.util.progress import EscapingConsole
+from splitbrain.harness.util.signals import redirect_to_devnull
+from splitbrain.harness.util.text import escape_for_terminal
+
+EXIT_INTERRUPTED = 3
+LABEL_WIDTH = 12
+VERDICT_STYLES = {
+    **dict.fromkeys((Outcome.PASS, "valid"), "bold green"),
+    **dict.fromkeys((Outcome.VIOLATION, "invalid"), "bold red"),
+    **dict.fromkeys((Outcome.INCONCLUSIVE, "unknown"), "bold yellow"),
+    Outcome.INFRASTRUCTURE: "bold",
+}
+
+JsonOption = Annotated[
+    bool, typer.Option("--json", help="Print the result as one JSON object. Messages go to standard error.")
+]
+ResultsOption = Annotated[str, typer.Option("--out", "--results", help="The folder with all results.")]
+RunArgument = Annotated[
+    str, typer.Argument(metavar="RUN", help="The run's folder or name, `latest` or `latest-violation`.")
+]
+FailingRunArgument = Annotated[
+    str, typer.Argument(metavar="RUN", help="The run's folder or name, `latest-violation`, or a scenario file.")
+]
+
+
+def print_json(value: object) -> None:
+    """Writes a value to standard output as JSON."""
+    text = terminal_escaping.escape_json_controls(msgspec.json.format(msgspec.json.encode(value), indent=2).decode())
+    # GitHub Actions would interpret "##[" in the output as a command, so the second character is escaped.
+    text = text.replace("##[", "#\\u0023[")
+    try:
+        sys.stdout.write(f"{text}\n")
+    except BrokenPipeError:
+        # A reader such as `head` has closed the pipe. The command still exits with the status of its outcome.
+        redirect_to_devnull(1)
+
+
+def print_notice(message: str) -> None:
+    """Writes a message to standard error, prefixed with the program's name."""
+    terminal_escaping.print_to_stderr(escape_for_terminal(f"splitbrain: {message}"))
+
+
+def make_stdout_console() -> Console:
+    """Returns a console for standard output, which escapes control characters and uses colours on a terminal."""
+    return EscapingConsole(soft_wrap=True, highlight=False)
+
+
+def print_plain(text: str = "") -> None:
+    """Prints text to standard output without interpreting rich's markup in it."""
+    make_stdout_console().print(escape(text))
+
+
+def print_verdict(verdict: str, headline: str, details: Iterable[str] = ()) -> None:
+    """Prints an outcome or a verdict in colour with a short headline, and then each detail on its own line."""
+    make_stdout_console().print(f"[{VERDICT_STYLES[verdict]}]{verdict}[/]  {escape(headline)}")
+    for detail in details:
+        print_plain(f"    {detail}")
+
+
+def print_lines_with_label(label: str, *lines: str) -> None:
+    """Prints several lines with the same indentation, and a label in the left margin of the first line."""
+    for index, line in enumerate(lines):
+        print_plain(f"{label if index == 0 else '':<{LABEL_WIDTH}}{line}")
+
+
+def print_client_errors(errors: Iterable[ClientError], outcome: Outcome) -> None:
+    """Prints the most frequent errors of a run's clients, one per line."""
+    for index, error in enumerate(select_client_errors_to_show(errors, outcome)):
+        label = "errors" if index == 0 else ""
+        source = "adapter bug: " if error.in_adapter else ""
+        operations = ", ".join(error.operations)
+        make_stdout_console().print(
+            f"{label:<{LABEL_WIDTH}}{error.count} x {source}{escape(error.message)} [dim]in {escape(operations)}[/]"
+        )
+
+
+def split_comma_option(text: str) -> tuple[str, ...]:
+    """Splits a comma-separated option. `none` means no names, and raises `UsageError` if it is combined with a name."""
+    names = tuple(name.strip() for name in text.split(",") if name.strip())
+    if "none" not in names:
+        return names
+    if len(names) > 1:
+        raise UsageError(f"{text!r} has both none and a name: give one of the two")
+    return ()

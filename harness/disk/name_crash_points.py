@@ -1,0 +1,149 @@
+"""Gives each intercepted file system call a stable name, called a crash point, at which a node can be crashed.
+
+A crash point reads like `create snap/*.snap`. Counters and random parts of names are replaced by `*`, so that a store
+has only a few dozen points, and the same ones in every run and on every node.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from pathlib import Path, PurePosixPath
+from typing import NamedTuple
+
+from splitbrain.harness.disk.syscall_arguments import AT_FDCWD, build_proc_fd_path, read_open_flags, read_path_argument
+from splitbrain.harness.process.seccomp import WRITE_SYSCALLS, SeccompListener, SystemCall
+
+MIN_RANDOM_WORD_LENGTH = 8
+MAX_CACHED_POINTS = 1024
+
+
+class SyscallSignature(NamedTuple):
+    """Says what a system call does, such as "rename", and which of its arguments identify the file."""
+
+    kind: str
+    # The argument at `fd_index` is the file, or the base directory of its path. None means the working directory.
+    fd_index: int | None
+    path_index: int | None
+
+
+SYSCALL_SIGNATURES = {
+    "fsync": SyscallSignature("sync", 0, None),
+    "fdatasync": SyscallSignature("sync", 0, None),
+    "open": SyscallSignature("open", None, 0),
+    "creat": SyscallSignature("open", None, 0),
+    "openat": SyscallSignature("open", 0, 1),
+    "openat2": SyscallSignature("open", 0, 1),
+    "mkdir": SyscallSignature("create", None, 0),
+    "mkdirat": SyscallSignature("create", 0, 1),
+    # The crash point of a rename or link uses the new name, because the old one is often a random temporary name.
+    "link": SyscallSignature("create", None, 1),
+    "linkat": SyscallSignature("create", 2, 3),
+    "rename": SyscallSignature("rename", None, 1),
+    "renameat": SyscallSignature("rename", 2, 3),
+    "renameat2": SyscallSignature("rename", 2, 3),
+    "unlink": SyscallSignature("unlink", None, 0),
+    "unlinkat": SyscallSignature("unlink", 0, 1),
+    "rmdir": SyscallSignature("unlink", None, 0),
+    "truncate": SyscallSignature("truncate", None, 0),
+    "ftruncate": SyscallSignature("truncate", 0, None),
+    "fallocate": SyscallSignature("allocate", 0, None),
+    **dict.fromkeys(WRITE_SYSCALLS, SyscallSignature("write", 0, None)),
+}
+
+
+class CrashPointNamer:
+    """Gives a name such as `create snap/*.snap` to each system call that changes the data folder of one node."""
+
+    def __init__(self, data_folder: Path) -> None:
+        self._data_folder = data_folder
+        # A node in a container sees its data folder at another path than the host does.
+        self._data_folder_of_caller: PurePosixPath | None = None
+        # Each key of the cache consists of the kind of call and the path that its file descriptor refers to.
+        self._cached_points: dict[tuple[str, str], str] = {}
+
+    def crash_point_of_call(self, listener: SeccompListener, call: SystemCall) -> str | None:
+        """Returns the call's name, such as `create snap/*.snap`, or None if it changes nothing in the data folder."""
+        signature = SYSCALL_SIGNATURES.get(call.name)
+        if signature is None:
+            return None
+        try:
+            if signature.path_index is None:
+                return self._crash_point_of_fd_call(call, signature.kind)
+            absolute_path = _read_absolute_path(listener, call, signature.fd_index, signature.path_index)
+            relative_path = self._path_in_data_folder(call, absolute_path)
+            if relative_path is None:
+                return None
+            exists = os.path.lexists(self._data_folder / relative_path)
+            kind: str | None = signature.kind
+            if kind == "open":
+                kind = _call_kind_of_open(listener, call, exists=exists)
+        except (OSError, OverflowError):
+            return None  # The process was killed, or the kernel is going to reject the arguments.
+        if kind is None or (kind == "create" and exists) or (kind == "unlink" and not exists):
+            return None
+        return f"{kind} {replace_path_counters_with_wildcards(str(relative_path))}"
+
+    def _crash_point_of_fd_call(self, call: SystemCall, kind: str) -> str | None:
+        """Returns the name, such as `sync wal/*.wal`, of a call on a file descriptor.
+
+        Such calls are very frequent, so the result is cached.
+        """
+        target = os.readlink(build_proc_fd_path(call, call.arguments[0]))  # noqa: PTH115 - pathlib is slow.
+        if not target.startswith("/"):  # The descriptor is a socket or a pipe.
+            return None
+        if (kind, target) not in self._cached_points:
+            relative_path = self._path_in_data_folder(call, PurePosixPath(target.removesuffix(" (deleted)")))
+            if relative_path is None:
+                return None
+            if len(self._cached_points) >= MAX_CACHED_POINTS:
+                self._cached_points.clear()
+            self._cached_points[kind, target] = f"{kind} {replace_path_counters_with_wildcards(str(relative_path))}"
+        return self._cached_points[kind, target]
+
+    def _path_in_data_folder(self, call: SystemCall, path: PurePosixPath) -> PurePosixPath | None:
+        """Converts a path as the node sees it to one relative to its data folder. Returns None if it lies outside."""
+        if not path.is_absolute():  # The descriptor is a socket or a pipe.
+            return None
+        if self._data_folder_of_caller is not None and path.is_relative_to(self._data_folder_of_caller):
+            return path.relative_to(self._data_folder_of_caller)
+        for ancestor in (path, *path.parents):
+            host_path = Path(f"/proc/{call.thread_id}/root{ancestor}")
+            if host_path.is_dir() and host_path.samefile(self._data_folder):
+                self._data_folder_of_caller = ancestor
+                return path.relative_to(ancestor)
+        return None
+
+
+def replace_path_counters_with_wildcards(path: str) -> str:
+    """Replaces the words of a path that look like counters or random text by `*`."""
+
+    def replace_variable_word(match: re.Match[str]) -> str:
+        word = match[0]
+        has_digit = any(character.isdigit() for character in word)
+        is_mixed_case = not word.isupper() and sum(character.isupper() for character in word) > 1
+        is_random = len(word) >= MIN_RANDOM_WORD_LENGTH and (is_mixed_case or word.startswith("tmp"))
+        return "*" if has_digit or is_random else word
+
+    return re.sub(r"[A-Za-z0-9]+", replace_variable_word, path.encode(errors="replace").decode())
+
+
+def _read_absolute_path(
+    listener: SeccompListener, call: SystemCall, fd_index: int | None, path_index: int
+) -> PurePosixPath:
+    """Returns the absolute path of the call's file, as the calling process sees it."""
+    path = PurePosixPath(read_path_argument(listener, call, path_index))
+    if not path.is_absolute():
+        directory_fd = AT_FDCWD if fd_index is None else call.arguments[fd_index]
+        path = PurePosixPath(Path(build_proc_fd_path(call, directory_fd)).readlink(), path)
+    return PurePosixPath(os.path.normpath(path))
+
+
+def _call_kind_of_open(listener: SeccompListener, call: SystemCall, *, exists: bool) -> str | None:
+    """Returns "create" if the open() call creates its file, "truncate" if it empties the file, and otherwise None."""
+    flags = read_open_flags(listener, call)
+    if exists and flags & os.O_TRUNC:
+        return "truncate"
+    if not exists and flags & os.O_CREAT:
+        return "create"
+    return None

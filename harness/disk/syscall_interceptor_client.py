@@ -1,0 +1,196 @@
+"""Starts a disk daemon for each node, connects the node's seccomp filter to it, and calls its methods."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import socket
+import sys
+import tempfile
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import IO, Any
+
+import msgspec
+
+from splitbrain.harness.disk.disk_fault_interface import SyncCounts, SyncFault, TrapSpec, TrapState
+from splitbrain.harness.process import seccomp_launcher
+from splitbrain.harness.process.clean_up_orphan_processes import temp_folder_prefix
+from splitbrain.harness.process.rpc_client import DaemonProcess
+from splitbrain.harness.process.seccomp import (
+    FILE_CHANGE_SYSCALLS,
+    SYNC_SYSCALLS,
+    WRITE_SYSCALLS,
+    serialize_seccomp_filter,
+)
+from splitbrain.harness.util.errors import HostError
+from splitbrain.harness.util.threads import map_in_threads
+
+DISK_DAEMON_MODULE = "splitbrain.harness.disk.syscall_interceptor_daemon"
+CONTAINER_LAUNCHER_FOLDER = "/splitbrain/syncs"
+LAUNCHER_FILE_NAME = "seccomp_launcher.py"
+SOCKET_FILE_NAME = "socket"
+DAEMON_START_TIMEOUT_SECONDS = 20.0
+DATA_COPY_TIMEOUT_SECONDS = 60.0
+
+
+class DiskDaemonClient:
+    """Controls the nodes' disks through one daemon per node, which intercepts the node's file system calls.
+
+    This class implements `Disks`. With separate daemons, no node waits while the data of another node is copied.
+    """
+
+    def __init__(self, error_log: IO[bytes], on_error: Callable[[BaseException], None]) -> None:
+        """Creates a client whose daemons start on demand. `on_error` is called if a daemon exits unexpectedly."""
+        # The file descriptor is duplicated, because daemons start later, when the caller may have closed its file.
+        self._error_log = open(error_log.name, "ab", opener=lambda *_: os.dup(error_log.fileno()))  # noqa: SIM115
+        self._on_error = on_error
+        self._daemons: dict[str, DaemonProcess] = {}
+        self._servers_by_launcher_folder: dict[Path, socket.socket] = {}
+        self._nodes_with_intercepted_writes: set[str] = set()
+        # A node has no daemon before its first start, so a crash that is requested earlier is kept here until then.
+        self._pending_traps: dict[str, TrapSpec] = {}
+
+    def _attach_launcher(self, node: str, data_folder: Path, launcher_socket: socket.socket) -> None:
+        """Sends the seccomp filter to the process that launches a node, and hands the socket to the disk daemon."""
+        if node not in self._daemons:
+            name = f"the disk daemon of {node}"
+            self._daemons[node] = DaemonProcess(name, DISK_DAEMON_MODULE, self._error_log, self._on_error)
+        syscalls = SYNC_SYSCALLS | FILE_CHANGE_SYSCALLS
+        if node in self._nodes_with_intercepted_writes:
+            syscalls |= WRITE_SYSCALLS
+        # The node's container may have been killed since the launcher connected.
+        with suppress(ConnectionError):
+            launcher_socket.send(serialize_seccomp_filter(syscalls))
+        self._daemons[node].rpc.call_method(
+            "attach_launcher",
+            str(data_folder),
+            self._pending_traps.get(node),
+            extra_seconds=DAEMON_START_TIMEOUT_SECONDS,
+            fds=[launcher_socket.fileno()],
+        )
+        self._pending_traps.pop(node, None)
+
+    def _call_daemon(self, node: str, method: str, *arguments: Any, extra_seconds: float = 0.0) -> Any:
+        return self._daemons[node].rpc.call_method(method, *arguments, extra_seconds=extra_seconds)
+
+    @contextmanager
+    def open_launcher_socket(self, node: str, data_folder: Path) -> Iterator[socket.socket]:
+        """Yields a socket through which a starting node receives its seccomp filter.
+
+        The socket must be the standard input of a command from `wrap_in_seccomp_launcher`.
+        """
+        daemon_end, launcher_end = socket.socketpair()
+        with daemon_end, launcher_end:
+            self._attach_launcher(node, data_folder, daemon_end)
+            yield launcher_end
+
+    def create_launcher_folder(self, node: str, data_folder: Path) -> Path:
+        """Creates a folder with the seccomp launcher and a Unix socket, for `wrap_in_container_launcher`.
+
+        The node's container must mount the folder at `CONTAINER_LAUNCHER_FOLDER`.
+        """
+        folder = Path(tempfile.mkdtemp(prefix=temp_folder_prefix()))
+        folder.chmod(0o755)
+        shutil.copy(seccomp_launcher.__file__, folder / LAUNCHER_FILE_NAME)
+        server = socket.socket(socket.AF_UNIX)
+        server.bind(str(folder / SOCKET_FILE_NAME))
+        server.listen()
+        self._servers_by_launcher_folder[folder] = server
+        threading.Thread(
+            target=self._accept_launchers, args=(server, node, data_folder), name=f"disk-of-{node}", daemon=True
+        ).start()
+        return folder
+
+    def _accept_launchers(self, server: socket.socket, node: str, data_folder: Path) -> None:
+        """Accepts one connection for each start of the node's container, until `close` shuts the server down."""
+        with suppress(OSError, HostError):
+            while True:
+                launcher_socket, _ = server.accept()
+                with launcher_socket:
+                    self._attach_launcher(node, data_folder, launcher_socket)
+
+    def close(self) -> None:
+        """Stops all daemons and removes the launcher folders. May be called twice."""
+        map_in_threads(DaemonProcess.close, list(self._daemons.values()))
+        for folder, server in self._servers_by_launcher_folder.items():
+            server.shutdown(socket.SHUT_RDWR)
+            server.close()
+            shutil.rmtree(folder, ignore_errors=True)
+        self._servers_by_launcher_folder.clear()
+        self._error_log.close()
+
+    def add_sync_fault(self, node: str, fault: SyncFault) -> None:
+        self._call_daemon(node, "add_sync_fault", fault)
+
+    def remove_sync_fault(self, node: str, fault: SyncFault) -> None:
+        self._call_daemon(node, "remove_sync_fault", fault)
+
+    def sync_counts(self, node: str) -> SyncCounts:
+        return msgspec.convert(self._call_daemon(node, "sync_counts"), SyncCounts)
+
+    def check_readable(self, node: str) -> None:
+        self._call_daemon(node, "check_readable", extra_seconds=DATA_COPY_TIMEOUT_SECONDS)
+
+    def start_tracking_syncs(self, node: str) -> None:
+        self._call_daemon(node, "start_tracking_syncs", extra_seconds=DATA_COPY_TIMEOUT_SECONDS)
+
+    def prepare_power_cut(self, node: str) -> None:
+        self._call_daemon(node, "prepare_power_cut", extra_seconds=DATA_COPY_TIMEOUT_SECONDS)
+
+    def cancel_power_cut(self, node: str) -> None:
+        self._call_daemon(node, "cancel_power_cut")
+
+    def cut_power(self, node: str, seed: int, *, strict_names: bool = False) -> dict[str, Any]:
+        losses: dict[str, Any] = self._call_daemon(
+            node, "cut_power", seed, strict_names, extra_seconds=DATA_COPY_TIMEOUT_SECONDS
+        )
+        return losses
+
+    def intercept_writes(self, node: str, *, enabled: bool) -> None:
+        if enabled:
+            self._nodes_with_intercepted_writes.add(node)
+        else:
+            self._nodes_with_intercepted_writes.discard(node)
+
+    def arm_trap(self, node: str, trap: TrapSpec) -> None:
+        if node in self._daemons:
+            self._call_daemon(node, "arm_trap", trap)
+        else:
+            self._pending_traps[node] = trap
+
+    def end_startup(self, node: str) -> None:
+        self._call_daemon(node, "end_startup")
+
+    def trap_state(self, node: str) -> TrapState:
+        if node in self._pending_traps:
+            return TrapState(None, ())
+        return msgspec.convert(self._call_daemon(node, "trap_state"), TrapState)
+
+    def close_trap(self, node: str) -> str | None:
+        if self._pending_traps.pop(node, None):
+            return None
+        fired_at: str | None = self._call_daemon(node, "close_trap")
+        return fired_at
+
+    def release_trap(self, node: str) -> None:
+        self._call_daemon(node, "release_trap")
+
+    def fail_trap(self, node: str) -> None:
+        self._call_daemon(node, "fail_trap")
+
+    def disarm_trap(self, node: str) -> None:
+        self._call_daemon(node, "disarm_trap")
+
+
+def wrap_in_seccomp_launcher(command: Sequence[str]) -> tuple[str, ...]:
+    """Returns a command that runs `command` on this machine with its file system calls intercepted."""
+    return (sys.executable, "-I", "-S", seccomp_launcher.__file__, seccomp_launcher.STANDARD_INPUT, *command)
+
+
+def wrap_in_container_launcher(command: Sequence[str]) -> tuple[str, ...]:
+    """Returns a command that runs `command` in a container with its file system calls intercepted."""
+    launcher_path = f"{CONTAINER_LAUNCHER_FOLDER}/{LAUNCHER_FILE_NAME}"
+    return ("python3", "-I", "-S", launcher_path, f"{CONTAINER_LAUNCHER_FOLDER}/{SOCKET_FILE_NAME}", *command)

@@ -1,0 +1,308 @@
+"""The disk daemon: it intercepts fsync and the other file system calls of one node.
+
+`harness/process/seccomp_launcher.py` starts the node under a seccomp filter, so each sync blocks until this daemon
+responds. The daemon records the synced data before it responds, and it has a single thread. A power cut therefore never
+loses data for which the node has seen a successful sync.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+import struct
+import time
+from functools import partial
+from pathlib import Path
+from random import Random
+from typing import Any, NamedTuple
+
+import msgspec
+
+from splitbrain.harness.disk.disk_fault_interface import SyncCounts, SyncFault, TrapSpec, TrapState
+from splitbrain.harness.disk.durable_directory_entries import inode_from_stat_result
+from splitbrain.harness.disk.stop_node_at_syscall import CrashTrap
+from splitbrain.harness.disk.sync_syscalls import OPEN_SYSCALLS, SyncEffect, find_data_synced_by_syscall
+from splitbrain.harness.disk.syscall_arguments import build_proc_fd_path
+from splitbrain.harness.disk.track_synced_data import DurableState, PowerCutLosses
+from splitbrain.harness.process.event_loop import EventLoop, Timer
+from splitbrain.harness.process.fd_limit import raise_file_limit
+from splitbrain.harness.process.rpc_server import STATUS_REPLY_ID, RpcCall, RpcReply, RpcServer
+from splitbrain.harness.process.seccomp import WRITE_SYSCALLS, SeccompListener, SystemCall
+
+MAX_LAUNCHER_MESSAGE_BYTES = 4096
+FILE_CREATION_TIMEOUT_SECONDS = 0.05
+FILE_CREATION_POLL_INTERVAL_SECONDS = 0.00005
+FSYNC_SYSCALLS = frozenset({"fsync", "fdatasync"})
+
+
+class InterceptedSync(NamedTuple):
+    """An intercepted sync call that has not run yet, together with the data that it will make durable."""
+
+    listener: SeccompListener
+    call: SystemCall
+    effects: list[SyncEffect]
+
+
+class NodeDisk:
+    """Handles the intercepted calls of one node across all its restarts. Its public methods implement `Disks`."""
+
+    def __init__(self, loop: EventLoop, data_folder: Path) -> None:
+        self.seccomp_error: str | None = None
+        self._loop = loop
+        self._data_folder = data_folder
+        self._durable_state = DurableState(data_folder)
+        # This error is set if recording a sync has failed. A power cut could then wrongly discard synced data.
+        self._tracking_error: str | None = None
+        self._sync_faults: list[SyncFault] = []
+        self._delayed_syncs: dict[Timer, InterceptedSync] = {}
+        self._requested_count = 0
+        self._failed_count = 0
+        self._delayed_count = 0
+        self._trap = CrashTrap(data_folder, self._handle_untrapped_call)
+
+    def attach_launcher(self, launcher_socket: socket.socket, pending_trap: dict[str, Any] | None) -> None:
+        """Starts to intercept the calls of a node, as soon as the node's launcher has sent its seccomp listener.
+
+        `pending_trap` is a breakpoint on the node's file system calls that was requested before this daemon started.
+        """
+        if pending_trap is not None:
+            self.arm_trap(pending_trap)
+        self._loop.set_reader(launcher_socket.fileno(), partial(self._receive_listener, launcher_socket))
+
+    def _receive_listener(self, launcher_socket: socket.socket) -> None:
+        """Reads the launcher's reply: the file descriptor of the seccomp listener, or an error message."""
+        try:
+            error_message, listener_fds, _, _ = socket.recv_fds(launcher_socket, MAX_LAUNCHER_MESSAGE_BYTES, 1)
+        except ConnectionResetError:  # The node was killed before its launcher had read the filter.
+            error_message, listener_fds = b"", []
+        self._loop.set_reader(launcher_socket.fileno(), None)
+        launcher_socket.close()
+        if listener_fds:
+            listener = SeccompListener(listener_fds[0])
+            self._loop.set_reader(listener.fd, partial(self._handle_next_syscall, listener))
+        else:
+            # An empty reply is not an error. It means that the node was killed while it was starting.
+            self.seccomp_error = error_message.decode() or None
+
+    def _handle_next_syscall(self, listener: SeccompListener) -> None:
+        try:
+            call = listener.receive_call()
+        except EOFError:
+            self._close_listener(listener)
+            return
+        if call is not None:
+            self._trap.handle_syscall(listener, call)
+
+    def _close_listener(self, listener: SeccompListener) -> None:
+        """Drops the blocked calls of a node whose processes have all exited."""
+        self._loop.set_reader(listener.fd, None)
+        for timer, sync in list(self._delayed_syncs.items()):
+            if sync.listener is listener:
+                timer.cancel()
+                del self._delayed_syncs[timer]
+        self._trap.drop_calls_of_listener(listener)
+        listener.close()
+
+    def _handle_untrapped_call(self, listener: SeccompListener, call: SystemCall) -> None:
+        """Responds to a system call at which no crash is planned. Active faults may delay or fail a sync."""
+        if self._try_fsync_fast_path(call):
+            listener.continue_call(call)
+            return
+        may_change_names = call.name not in WRITE_SYSCALLS and call.name not in FSYNC_SYSCALLS
+        if may_change_names:
+            self._record_deferred_names()
+        sync = InterceptedSync(listener, call, self._read_sync_effects(listener, call))
+        if call.name in OPEN_SYSCALLS or not sync.effects:
+            self._record_and_continue_sync(sync)
+            return
+        self._requested_count += 1
+        if error_number := next((fault.error for fault in self._sync_faults if fault.error), 0):
+            self._failed_count += 1
+            listener.fail_call(call, error_number)
+        elif delay_seconds := sum(fault.delay_seconds for fault in self._sync_faults):
+            self._delayed_count += 1
+            self._delay_sync(sync, delay_seconds)
+        else:
+            self._record_and_continue_sync(sync)
+
+    def _try_fsync_fast_path(self, call: SystemCall) -> bool:
+        """Cheaply handles an fsync of a file that is synced very often. Returns False for any other call.
+
+        Such an fsync is the most common intercepted call.
+        """
+        if call.name not in FSYNC_SYSCALLS or self._sync_faults:
+            return False
+        try:
+            status = os.stat(build_proc_fd_path(call, call.arguments[0]))  # noqa: PTH116 - pathlib would double the time.
+        except OSError:
+            return False
+        if not self._durable_state.try_defer_sync(inode_from_stat_result(status)):
+            return False
+        self._requested_count += 1
+        return True
+
+    def _record_deferred_names(self) -> None:
+        try:
+            self._durable_state.record_deferred_names()
+        except FileNotFoundError:
+            pass  # The node has removed its data folder.
+        except OSError as error:
+            self._tracking_error = f"the synced names could not be listed: {error}"
+
+    def _read_sync_effects(self, listener: SeccompListener, call: SystemCall) -> list[SyncEffect]:
+        try:
+            return list(find_data_synced_by_syscall(listener, call))
+        except (FileNotFoundError, ProcessLookupError, OverflowError, struct.error):
+            pass  # The process was killed, or the call has invalid arguments that the kernel will reject.
+        except OSError as error:
+            # Reading the process's memory fails with EIO for an invalid pointer, which the kernel will also reject.
+            if error.errno != errno.EIO:
+                self._tracking_error = f"it is not known what {call.name} has synced: {error}"
+        return []
+
+    def _delay_sync(self, sync: InterceptedSync, delay_seconds: float) -> None:
+        timer: Timer = self._loop.call_later(delay_seconds, lambda: self._resume_delayed_sync(timer))
+        self._delayed_syncs[timer] = sync
+
+    def _resume_delayed_sync(self, timer: Timer) -> None:
+        timer.cancel()
+        self._record_and_continue_sync(self._delayed_syncs.pop(timer))
+
+    def _record_and_continue_sync(self, sync: InterceptedSync) -> None:
+        """Records which data a sync makes durable, and then lets the sync continue.
+
+        The order matters, because the node may acknowledge that data as soon as the call returns.
+        """
+        effects_on_new_files = []
+        for effect in sync.effects:
+            if sync.listener.is_call_pending(sync.call) and not self._try_record_effect(effect) and effect.may_create:
+                effects_on_new_files.append(effect)
+        continued_at = time.monotonic()
+        sync.listener.continue_call(sync.call)
+        for effect in effects_on_new_files:
+            # If the file never appears, the node has probably renamed it already.
+            # The renamed file cannot be identified, so all new files are treated as opened with O_DSYNC.
+            if not self._record_effect_after_creation(effect):
+                self._durable_state.assume_sync_writes_for_new_files(continued_at)
+
+    def _record_effect_after_creation(self, effect: SyncEffect) -> bool:
+        """Waits until open(O_DSYNC) has created its file, and records that all writes to that file are durable.
+
+        Returns False if the file does not appear in time.
+        """
+        deadline = time.monotonic() + FILE_CREATION_TIMEOUT_SECONDS
+        while not self._try_record_effect(effect):
+            if time.monotonic() >= deadline:
+                return False
+            time.sleep(FILE_CREATION_POLL_INTERVAL_SECONDS)
+        return True
+
+    def _try_record_effect(self, effect: SyncEffect) -> bool:
+        """Records the data that a call makes durable. Returns False for a synchronous write to a missing file."""
+        try:
+            if effect.path is None:
+                self._durable_state.record_sync_of_all_files()
+            elif effect.is_sync_write:
+                self._durable_state.record_sync_write(effect.path, effect.start_offset, effect.end_offset)
+            else:
+                self._durable_state.record_sync(effect.path)
+        except (FileNotFoundError, ProcessLookupError):
+            # The node was killed or the file is missing. A plain fsync then has no data to record.
+            return not effect.is_sync_write
+        except OSError as error:
+            self._tracking_error = f"the synced data could not be copied: {error}"
+        return True
+
+    def add_sync_fault(self, fault: dict[str, Any]) -> None:
+        self._sync_faults.append(msgspec.convert(fault, SyncFault))
+
+    def remove_sync_fault(self, fault: dict[str, Any]) -> None:
+        self._sync_faults.remove(msgspec.convert(fault, SyncFault))
+        for timer in list(self._delayed_syncs):
+            self._resume_delayed_sync(timer)
+
+    def sync_counts(self) -> SyncCounts:
+        return SyncCounts(self._requested_count, self._failed_count, self._delayed_count, len(self._delayed_syncs))
+
+    def check_readable(self) -> None:
+        for path in (self._data_folder, *self._data_folder.rglob("*")):
+            if not os.access(path, os.R_OK) and path.exists():
+                raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(path))
+
+    def start_tracking_syncs(self) -> None:
+        self._durable_state.start_tracking()
+
+    def prepare_power_cut(self) -> None:
+        self._durable_state.prepare_power_cut()
+
+    def cancel_power_cut(self) -> None:
+        self._durable_state.cancel_power_cut()
+
+    def cut_power(self, seed: int, strict_names: bool) -> PowerCutLosses:  # noqa: FBT001 - RPC calls have no keywords.
+        """Discards the unsynced data. All data that survives counts as synced from now on."""
+        if self._tracking_error is not None:
+            raise ValueError(self._tracking_error)
+        if not self._durable_state.is_tracking:
+            raise ValueError("it is not known what was synced")
+        rng = Random(seed) if seed else None  # noqa: S311 - The random numbers are not used for security.
+        losses = self._durable_state.cut_power(rng, strict_names=strict_names)
+        self._durable_state = DurableState(self._data_folder)
+        self._durable_state.start_tracking()
+        return losses
+
+    def arm_trap(self, trap: dict[str, Any]) -> None:
+        self._trap.arm(msgspec.convert(trap, TrapSpec))
+
+    def end_startup(self) -> None:
+        self._trap.end_startup()
+
+    def trap_state(self) -> TrapState:
+        return self._trap.current_state()
+
+    def close_trap(self) -> str | None:
+        return self._trap.prevent_firing()
+
+    def release_trap(self) -> None:
+        self._trap.release_blocked_calls()
+
+    def fail_trap(self) -> None:
+        self._trap.fail_blocked_call()
+
+    def disarm_trap(self) -> None:
+        self._trap.disarm()
+
+    def remove_copies(self) -> None:
+        self._durable_state.remove_copies()
+
+
+class DiskDaemon(RpcServer):
+    """Serves the calls of `DiskDaemonClient` for one node."""
+
+    def __init__(self, control_socket: socket.socket) -> None:
+        super().__init__(control_socket)
+        self._disk: NodeDisk | None = None
+
+    def serve_until_disconnected(self) -> None:
+        """Serves calls until the harness closes the control socket, and then removes the copies of synced files."""
+        self.send_reply(RpcReply(STATUS_REPLY_ID))
+        self.serve_calls(self._handle_rpc_call)
+        if self._disk:
+            self._disk.remove_copies()
+
+    def _handle_rpc_call(self, call: RpcCall, fds: list[int]) -> Any:
+        if call.method == "attach_launcher":
+            data_folder, pending_trap = call.arguments
+            if self._disk is None:
+                self._disk = NodeDisk(self.loop, Path(data_folder))
+            self._disk.attach_launcher(socket.socket(fileno=os.dup(fds[0])), pending_trap)
+            return None
+        assert self._disk is not None, "the first call is always attach_launcher"
+        if self._disk.seccomp_error is not None:
+            raise ValueError(f"syncs cannot be intercepted (seccomp user notification): {self._disk.seccomp_error}")
+        return getattr(self._disk, call.method)(*call.arguments)
+
+
+def main() -> None:
+    raise_file_limit()  # `DurableState` keeps every file of the node open.
+    DiskDaemon(socket.socket(fileno=os.dup(0))).serve_until_disconnected()

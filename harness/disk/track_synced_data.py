@@ -1,0 +1,385 @@
+"""Tracks which part of a data folder is durable, and rolls the folder back to that state at a power cut.
+
+A folder next to the data folder holds a copy of each file as of its last sync (`synced_file_copy.py`). Unsynced data
+may survive in part: a prefix of the data that was appended, and any of the blocks that were overwritten. A store that
+acknowledges a write before it syncs therefore loses that write, while a store that syncs first loses nothing.
+
+Changes of names (creations, renames and removals) become durable with the next sync of any file, as on ext4 and XFS,
+whose journal keeps them in order. The journal may also be written without a sync, so a new file may keep its name and
+lose any part of its content. A power cut with `strict_names` follows POSIX instead, where only a sync of a directory
+makes the names in it durable (`durable_directory_entries.py`).
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import stat
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from random import Random
+
+import msgspec
+
+from splitbrain.harness.disk.durable_directory_entries import (
+    DirectoryEntry,
+    DurableNames,
+    FileTree,
+    Inode,
+    inode_from_stat_result,
+)
+from splitbrain.harness.disk.sparse_files import BLOCK_BYTES
+from splitbrain.harness.disk.synced_file_copy import DurableFile
+from splitbrain.harness.util.files import path_to_text
+from splitbrain.harness.util.units import MILLISECOND
+
+# Two changes of a directory within this time may get the same modification time.
+MTIME_GRANULARITY_NS = 20 * MILLISECOND
+NAMES_SURVIVAL_PROBABILITY = 0.5
+MAX_LOST_PATHS = 10
+
+
+class PowerCutLosses(msgspec.Struct, frozen=True):
+    """Summarizes the unsynced changes that a power cut has discarded."""
+
+    damaged_file_count: int = msgspec.field(name="files")
+    lost_block_count: int = msgspec.field(name="blocks")
+    # `sync_count` counts the syncs of files since the tracking started.
+    sync_count: int = msgspec.field(name="synced")
+    # `reverted_name_count` counts the paths whose creation, rename or removal the power cut has undone.
+    reverted_name_count: int = msgspec.field(name="names")
+    # Only the first `MAX_LOST_PATHS` damaged files are listed. Files that still exist come first.
+    damaged_paths: list[str] = msgspec.field(name="paths")
+
+
+class DurableState:
+    """Tracks the durable names and contents of all files in one data folder."""
+
+    def __init__(self, data_folder: Path) -> None:
+        """Creates an empty folder for the copies of synced files. Nothing is copied before `start_tracking`."""
+        self._data_folder = data_folder
+        # The copies must be on the same file system as the data, so that a power cut can rename them into place.
+        self._copies_folder = data_folder.with_name("synced")
+        # `_journaled_names` holds the paths that would survive a power cut on a journaling file system such as ext4.
+        self._journaled_names: dict[Path, os.stat_result] = {}
+        self._symlink_targets: dict[Path, Path] = {}
+        # A modification time of 0 means that the directory may have changed since it was listed.
+        self._directory_mtimes_ns: dict[str, int] = {}
+        self._strict_names = DurableNames(data_folder)
+        # `_files` includes removed files, which a power cut can bring back if their directory was not synced.
+        self._files: dict[Inode, DurableFile] = {}
+        # A store may sync a file while it is outside the data folder, and move the file into the folder later.
+        self._synced_unnamed_inodes: set[Inode] = set()
+        self._is_power_cut_expected = False
+        self._has_deferred_names = False
+        self._sync_count = 0
+        shutil.rmtree(self._copies_folder, ignore_errors=True)
+        self._copies_folder.mkdir()
+
+    @property
+    def is_tracking(self) -> bool:
+        return bool(self._journaled_names)
+
+    def start_tracking(self) -> None:
+        """Treats all current data as durable, and makes the `record_*` methods track syncs from now on."""
+        self._record_all_names_as_durable()
+        for file in self._files.values():
+            file.record_sync(copy_now=True)
+
+    def prepare_power_cut(self) -> None:
+        """Brings the copies of all synced files up to date, and from now on copies a file at every sync."""
+        if not self.is_tracking:
+            self.start_tracking()
+        self._is_power_cut_expected = True
+        self.record_deferred_names()
+        for file in self._files.values():
+            if file.has_deferred_sync:
+                file.update_copy()
+
+    def cancel_power_cut(self) -> None:
+        """Undoes `prepare_power_cut`, so that files which are synced very often are again copied only now and then."""
+        self._is_power_cut_expected = False
+
+    def try_defer_sync(self, inode: Inode) -> bool:
+        """Records an fsync cheaply, without copying the file. Returns False if the caller must use `record_sync`."""
+        file = self._files.get(inode)
+        if file is None or self._is_power_cut_expected or not file.try_defer_sync():
+            return False
+        self._has_deferred_names = True
+        self._sync_count += 1
+        return True
+
+    def record_deferred_names(self) -> None:
+        """Marks all current file names as durable, if an earlier fsync postponed that work to save time.
+
+        A name that has changed between that fsync and this call therefore counts as durable too.
+        """
+        if self._has_deferred_names:
+            self._update_journaled_names()
+
+    def record_sync(self, path: str | Path) -> None:
+        """Records an fsync of a file or a directory, which makes its content durable.
+
+        As on ext4, all creations, renames and removals so far become durable too.
+        """
+        if not self.is_tracking:
+            return
+        self._update_journaled_names()
+        status = os.stat(path)  # noqa: PTH116 - pathlib is slow, and this runs for each sync of the store.
+        inode = inode_from_stat_result(status)
+        if file := self._files.get(inode):
+            file.record_sync(copy_now=self._is_power_cut_expected)
+            self._sync_count += 1
+        elif stat.S_ISREG(status.st_mode):
+            self._synced_unnamed_inodes.add(inode)
+        elif stat.S_ISDIR(status.st_mode):
+            self._strict_names.record_directory_sync(inode, self._journaled_tree())
+            self._drop_removed_files()
+
+    def record_sync_of_all_files(self) -> None:
+        """Records a call of sync(2) or syncfs(2)."""
+        if not self.is_tracking:
+            return
+        self._record_all_names_as_durable()
+        for file in self._files.values():
+            file.record_sync(copy_now=self._is_power_cut_expected)
+            self._sync_count += 1
+
+    def record_sync_write(self, path: str | Path, start_offset: int = 0, end_offset: int = 0) -> None:
+        """Records a synchronous write, which makes a byte range of the file durable. Raises `FileNotFoundError`.
+
+        If no range is given, all future writes to the file are treated as synchronous.
+        """
+        status = Path(path).stat()
+        if not stat.S_ISREG(status.st_mode):
+            return
+        inode = inode_from_stat_result(status)
+        if inode not in self._files:
+            self._track_file(path)
+        file = self._files[inode]
+        if end_offset:
+            file.sync_written_blocks.update(range(start_offset // BLOCK_BYTES, _blocks_for_size(end_offset)))
+        else:
+            file.are_all_writes_synchronous = True
+
+    def assume_sync_writes_for_new_files(self, since_time: float) -> None:
+        """Treats all files that have appeared since a `time.monotonic` value as opened with O_DSYNC.
+
+        This is the fallback for a file that was opened with O_DSYNC, but renamed before the daemon could identify it.
+        """
+        self._update_journaled_names()
+        for file in self._files.values():
+            if file.discovered_at >= since_time:
+                file.are_all_writes_synchronous = True
+
+    def _track_file(self, path: str | Path) -> None:
+        file = DurableFile(path, self._copies_folder)
+        if file.inode in self._files:
+            # The file is already tracked under another name.
+            os.close(file.fd)
+            return
+        self._files[file.inode] = file
+        if file.inode in self._synced_unnamed_inodes:
+            file.record_sync(copy_now=True)
+
+    def _record_all_names_as_durable(self) -> None:
+        self._update_journaled_names()
+        self._strict_names.record_sync_of_all_directories(self._journaled_tree())
+        self._drop_removed_files()
+
+    def _update_journaled_names(self) -> None:
+        """Marks all current file names as durable, as a journal commit in ext4 would, and starts to track new files."""
+        if self._are_directories_unchanged():
+            self._has_deferred_names = False
+            return
+        listed_at_ns, self._journaled_names = self._list_names_consistently()
+        self._symlink_targets = {}
+        self._has_deferred_names = False
+        self._directory_mtimes_ns = {}
+        for path, status in self._journaled_names.items():
+            if stat.S_ISDIR(status.st_mode):
+                is_mtime_reliable = status.st_mtime_ns < listed_at_ns - MTIME_GRANULARITY_NS
+                self._directory_mtimes_ns[str(self._data_folder / path)] = (
+                    status.st_mtime_ns if is_mtime_reliable else 0
+                )
+        self._drop_removed_files()
+        for path, status in self._journaled_names.items():
+            # The store may have removed the file since the listing.
+            with suppress(FileNotFoundError):
+                if stat.S_ISLNK(status.st_mode):
+                    self._symlink_targets[path] = (self._data_folder / path).readlink()
+                elif stat.S_ISREG(status.st_mode) and inode_from_stat_result(status) not in self._files:
+                    self._track_file(self._data_folder / path)
+
+    def _are_directories_unchanged(self) -> bool:
+        """Returns whether the modification times prove that no name has changed since the last listing."""
+        if not self._directory_mtimes_ns:
+            return False
+        try:
+            return all(
+                os.stat(directory).st_mtime_ns == mtime_ns  # noqa: PTH116 - pathlib would double the time.
+                for directory, mtime_ns in self._directory_mtimes_ns.items()
+            )
+        except FileNotFoundError:
+            return False
+
+    def _list_names_consistently(self) -> tuple[int, dict[Path, os.stat_result]]:
+        """Lists the data folder while the store may be changing it. Returns the time of the listing, and the names."""
+        previous_names = self._journaled_names
+        expected_inodes = self._files.keys() & {inode_from_stat_result(status) for status in previous_names.values()}
+        while True:
+            listed_at_ns = time.time_ns()
+            names = dict(_walk_folder(self._data_folder))
+            # A directory listing can miss a file that is being renamed at that moment.
+            # So if a known file is missing, the folder is listed again until two listings in a row agree.
+            listed_inodes = {inode_from_stat_result(status) for status in names.values()}
+            if expected_inodes <= listed_inodes or names.keys() == previous_names.keys():
+                return listed_at_ns, names
+            previous_names = names
+
+    def _journaled_tree(self) -> FileTree:
+        return {
+            path: DirectoryEntry(status, self._symlink_targets.get(path))
+            for path, status in self._journaled_names.items()
+        }
+
+    def _drop_removed_files(self) -> None:
+        """Deletes the saved copy of each file whose removal is durable, since a power cut cannot restore that file."""
+        named_inodes = {inode_from_stat_result(status) for status in self._journaled_names.values()}
+        for inode in self._files.keys() - named_inodes - self._strict_names.durable_inodes:
+            self._files.pop(inode).close()
+
+    def cut_power(self, rng: Random | None, *, strict_names: bool = False) -> PowerCutLosses:
+        """Rolls the data folder back as a power cut would. No process may use the folder in the meantime.
+
+        `rng` chooses which of the unsynced changes survive. Without it, none does.
+        """
+        tree = self._choose_strict_names(rng) if strict_names else self._choose_journaled_names(rng)
+        surviving_inodes = {entry.inode for entry in tree.values()}
+        lost_blocks_by_inode = {
+            inode: file.apply_power_cut_to_copy(rng) for inode, file in self._files.items() if inode in surviving_inodes
+        }
+        lost_block_counts = list(lost_blocks_by_inode.values())
+        damaged_paths = sorted(path for path, entry in tree.items() if lost_blocks_by_inode.get(entry.inode))
+        current_names = dict(_walk_folder(self._data_folder))
+        for path, status in current_names.items():
+            if (
+                stat.S_ISREG(status.st_mode)
+                and status.st_size
+                and inode_from_stat_result(status) not in surviving_inodes
+            ):
+                lost_block_counts.append(_blocks_for_size(status.st_size))
+                damaged_paths.append(path)
+        links_before = {(path, inode_from_stat_result(status)) for path, status in current_names.items()}
+        links_after = {(path, entry.inode) for path, entry in tree.items()}
+        self._rebuild_data_folder(tree)
+        self.remove_copies()
+        return PowerCutLosses(
+            damaged_file_count=sum(count > 0 for count in lost_block_counts),
+            lost_block_count=sum(lost_block_counts),
+            sync_count=self._sync_count,
+            reverted_name_count=len({path for path, _ in links_before ^ links_after}),
+            damaged_paths=[path_to_text(str(path)) for path in dict.fromkeys(damaged_paths)][:MAX_LOST_PATHS],
+        )
+
+    def _choose_journaled_names(self, rng: Random | None) -> FileTree:
+        """Returns the directory tree that survives a power cut on a journaling file system such as ext4.
+
+        The result is either the whole tree as of the last sync or the whole current tree, because a journal keeps
+        creations, renames and removals in order.
+        """
+        # On ext4, a synchronous write may commit the journal, which makes all current file names durable.
+        has_sync_writes = any(
+            file.are_all_writes_synchronous or file.sync_written_blocks for file in self._files.values()
+        )
+        if self._has_deferred_names or has_sync_writes or (rng and rng.random() < NAMES_SURVIVAL_PROBABILITY):
+            self._update_journaled_names()
+        return self._journaled_tree()
+
+    def _choose_strict_names(self, rng: Random | None) -> FileTree:
+        """Returns the directory tree that survives a power cut under strict POSIX rules.
+
+        Each directory independently keeps either its entries as of its last fsync or its current entries.
+        """
+        self._update_journaled_names()
+        current_tree = self._journaled_tree()
+        for entry in current_tree.values():
+            if entry.is_directory and rng and rng.random() < NAMES_SURVIVAL_PROBABILITY:
+                self._strict_names.record_directory_sync(entry.inode, current_tree)
+        return self._strict_names.durable_tree()
+
+    def _rebuild_data_folder(self, tree: FileTree) -> None:
+        """Replaces the content of the data folder with the saved copies of the synced files.
+
+        The folder itself is not replaced, because a container may have mounted it.
+        """
+        for child in list(os.scandir(self._data_folder)):
+            if child.is_dir(follow_symlinks=False):
+                shutil.rmtree(child.path)
+            else:
+                Path(child.path).unlink()
+        restored_paths_by_inode: dict[Inode, Path] = {}
+        # Sockets, pipes and devices are not restored, because programs create them again when they start.
+        for relative_path, entry in tree.items():
+            path = self._data_folder / relative_path
+            if entry.link_target is not None:
+                path.symlink_to(entry.link_target)
+            elif entry.inode in restored_paths_by_inode:
+                path.hardlink_to(restored_paths_by_inode[entry.inode])
+            elif entry.is_directory:
+                path.mkdir(exist_ok=True)
+                _restore_mode_and_owner(path, entry.status)
+            elif stat.S_ISREG(entry.status.st_mode):
+                self._restore_regular_file(path, entry)
+                restored_paths_by_inode[entry.inode] = path
+
+    def _restore_regular_file(self, path: Path, entry: DirectoryEntry) -> None:
+        if file := self._files.get(entry.inode):
+            file.copy_path.rename(path)
+            _restore_mode_and_owner(path, os.fstat(file.fd))
+        else:
+            path.touch()
+            _restore_mode_and_owner(path, entry.status)
+
+    def remove_copies(self) -> None:
+        """Closes all files, and removes the folder of copies."""
+        self._strict_names.close()
+        while self._files:
+            _, file = self._files.popitem()
+            os.close(file.fd)
+        shutil.rmtree(self._copies_folder, ignore_errors=True)
+
+
+def _blocks_for_size(size_bytes: int) -> int:
+    return (size_bytes + BLOCK_BYTES - 1) // BLOCK_BYTES
+
+
+def _restore_mode_and_owner(path: Path, status: os.stat_result) -> None:
+    path.chmod(stat.S_IMODE(status.st_mode))
+    if (status.st_uid, status.st_gid) != (os.geteuid(), os.getegid()):
+        os.chown(path, status.st_uid, status.st_gid)
+
+
+def _walk_folder(root: Path) -> Iterator[tuple[Path, os.stat_result]]:
+    """Yields the relative path and the status of `root` and of everything below it, each directory before its entries.
+
+    Entries that disappear during the walk are skipped.
+    """
+    yield Path(), root.stat()
+    pending_directories = [Path()]
+    while pending_directories:
+        directory = pending_directories.pop(0)
+        try:
+            children = sorted(os.scandir(root / directory), key=lambda child: child.name)
+        except FileNotFoundError:
+            continue
+        for child in children:
+            try:
+                status = child.stat(follow_symlinks=False)
+            except FileNotFoundError:
+                continue
+            yield directory / child.name, status
+            if stat.S_ISDIR(status.st_mode):
+                pending_directories.append(directory / child.name)

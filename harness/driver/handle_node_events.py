@@ -1,0 +1,69 @@
+"""Records the events of nodes, such as elections, exits and broken invariants, in the run log and the timeline."""
+
+from __future__ import annotations
+
+from splitbrain.harness.analysis.detect_leader_failover import find_leader_isolation_period
+from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.analysis.node_exits import record_exit
+from splitbrain.harness.cluster import NodeEvent
+from splitbrain.harness.driver.loop_state import LoopState
+from splitbrain.harness.outcome import Check, Outcome
+from splitbrain.harness.util.units import MILLISECOND, SECOND
+
+REQUIRED_EVENT_KINDS = frozenset({"leader-elected", "resigned", "process-exited", "invariant-broken", "refused"})
+"""The loop needs these kinds of events in every run, whatever is recorded and whichever triggers are waiting."""
+
+COMMIT_SAMPLE_INTERVAL_NS = 500 * MILLISECOND
+
+
+def handle_node_event(loop: LoopState, event: NodeEvent) -> None:
+    """Updates the run log with an event, and appends the event to the timeline in cluster.jsonl."""
+    at_ns = event.at - loop.start_ns
+    match event.kind:
+        case "leader-elected":
+            term = int(event.fields["term"])
+            loop.leader_by_term[term] = event.node
+            loop.log.elections.append((at_ns, event.node, term))
+            if loop.cluster.timing.measures_time_scale:
+                _update_longest_failover(loop)
+        case "process-exited":
+            record_exit(loop.log, event, loop.elapsed_ns())
+        case "resigned":
+            loop.log.resignations.append((at_ns, event.node))
+        case "refused":
+            # The node is right to refuse to start, because data that it had synced has been corrupted on its disk.
+            loop.log.refused_starts.append(event.node)
+        case "invariant-broken":
+            loop.log.findings.append(_broken_invariant_finding(event))
+        case "committed":
+            _sample_commit_index(loop, event, at_ns)
+            return
+        case "appended" | "cut" | "vote-granted" | "durable":
+            return  # These events are too frequent for the timeline. The loop receives them only to fire triggers.
+    loop.recording.append_line("cluster.jsonl", {"t": at_ns, "node": event.node, "kind": event.kind, **event.fields})
+
+
+def _update_longest_failover(loop: LoopState) -> None:
+    """Measures how long the new leader took to take over, if an active fault has removed the previous leader."""
+    log = loop.log
+    for fault in log.schedule:
+        if fault.id not in loop.unrecovered_faults:
+            continue
+        absence = find_leader_isolation_period(fault, log)
+        if absence is not None and absence.replaced_at_ns is not None:
+            log.failover_seconds = max(log.failover_seconds, (absence.replaced_at_ns - absence.start_ns) / SECOND)
+
+
+def _broken_invariant_finding(event: NodeEvent) -> Finding:
+    rule, cause, evidence = (str(event.fields[name]) for name in ("rule", "cause", "evidence"))
+    return Finding(Outcome.VIOLATION, Check.INVARIANT, rule, cause, node=event.node, evidence=evidence)
+
+
+def _sample_commit_index(loop: LoopState, event: NodeEvent, at_ns: int) -> None:
+    """Writes the latest commit index of each node to the timeline twice a second. Nodes report it far more often."""
+    loop.pending_commit_samples[event.node] = {"t": at_ns, "node": event.node, **event.fields, "kind": "committed"}
+    if at_ns >= loop.next_commit_sample_ns:
+        for line in loop.pending_commit_samples.values():
+            loop.recording.append_line("cluster.jsonl", line)
+        loop.pending_commit_samples.clear()
+        loop.next_commit_sample_ns = at_ns + COMMIT_SAMPLE_INTERVAL_NS

@@ -1,0 +1,32 @@
+"""Waits for operation results, fault progress and node events from the cluster, and passes each to its handler."""
+
+from __future__ import annotations
+
+from splitbrain.harness.cluster import Completion, FaultProgress, NodeEvent
+from splitbrain.harness.driver.fault_injection import handle_fault_progress
+from splitbrain.harness.driver.handle_node_events import handle_node_event
+from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState
+from splitbrain.harness.driver.submit_client_operations import handle_completion
+
+
+def poll_cluster(loop: LoopState, deadline_ns: int) -> None:
+    """Waits until `deadline_ns` at most for operation results, fault progress or node events, and handles them."""
+    for report in loop.cluster.poll(deadline_ns):
+        match report:
+            case Completion():
+                handle_completion(loop, report)
+            case FaultProgress():
+                handle_fault_progress(loop, report)
+            case NodeEvent():
+                handle_node_event(loop, report)
+                if report.at >= loop.start_ns:
+                    loop.fault_scheduler.record_event(report.kind, report.node, report.at - loop.start_ns)
+    # A poll that returns very late means that the harness was stalled. Timeouts are then not the store's fault.
+    loop.log.worst_stall_ns = max(loop.log.worst_stall_ns, loop.cluster.now() - deadline_ns)
+
+
+def wait_before_retry(loop: LoopState, deadline_ns: int, delay_ns: int = RETRY_INTERVAL_NS) -> None:
+    """Waits for `delay_ns`, but not beyond the deadline, and meanwhile handles results and events from the cluster."""
+    wake_at_ns = min(deadline_ns, loop.cluster.now() + delay_ns)
+    while loop.can_wait_until(wake_at_ns):
+        poll_cluster(loop, wake_at_ns)

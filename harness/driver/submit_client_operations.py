@@ -1,0 +1,184 @@
+"""Submits operations to the cluster, and records their invocations and completions in the history."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from splitbrain.harness.adapters.validate_operation_results import UNACKNOWLEDGED
+from splitbrain.harness.analysis.consistency import SESSION_CONSISTENCY_LEVELS
+from splitbrain.harness.cluster import ANY_NODE, Completion
+from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY, LoopState, ReadId
+from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
+from splitbrain.harness.util.units import MILLISECOND
+from splitbrain.workloads.arrivals import Invocation
+from splitbrain.workloads.catalog import WORKLOADS
+from splitbrain.workloads.generator import ASKED_BY_ANYBODY, DRAIN, Op, is_read
+
+ANY_IDLE_WORKER = -1
+SESSION_LOST_ERROR = ("session-lost", "the client had to reconnect before it got a response")
+
+
+def invoke_operation(loop: LoopState, invocation: Invocation, preferred_node: str = ANY_NODE) -> None:
+    """Assigns an operation to a worker, records its invocation, and submits it to the cluster."""
+    if invocation.op.process not in {ASKED_BY_ANYBODY, loop.workers[invocation.worker].process}:
+        return  # As in Jepsen, a process sends nothing after an `info` result, so its remaining operations are skipped.
+    if invocation.worker < 0:
+        worker = loop.workers[loop.idle_workers.pop(0)]
+    else:
+        worker = loop.workers[invocation.worker]
+        loop.idle_workers.remove(worker.number)
+    op = worker.begin_operation(invocation.op)
+    details: dict[str, Any] = {"patience": [invocation.deadline_ms, invocation.attempt_ms]}
+    if loop.is_final_phase and _is_known_to_be_healed(loop, preferred_node):
+        details["final"] = True
+    # The invocation is recorded before the request is sent, so the operation's recorded duration is never too short.
+    # If the recorded duration were too short, the checker could report a violation in a correct store.
+    _append_history_event(loop, worker, op, loop.elapsed_ns(), details)
+    deadline_ns, attempt_timeout_ns = invocation.deadline_ms * MILLISECOND, invocation.attempt_ms * MILLISECOND
+    loop.cluster.submit(build_request(worker, preferred_node, deadline_ns, attempt_timeout_ns))
+    loop.fault_scheduler.record_event("op-invoked", preferred_node or loop.home_node_of(worker), loop.elapsed_ns())
+
+
+def _is_known_to_be_healed(loop: LoopState, node: str) -> bool:
+    if node == ANY_NODE:
+        return not loop.unhealed_nodes
+    return node not in loop.unhealed_nodes
+
+
+def _append_history_event(loop: LoopState, worker: Worker, op: Op, at_ns: int, details: dict[str, Any]) -> None:
+    loop.recording.append_history_event(
+        {
+            "t": at_ns,
+            "type": op.type,
+            "process": op.process,
+            "worker": worker.number,
+            "workload": op.workload,
+            "f": op.f,
+            "key": op.key,
+            "value": op.value,
+            "op": worker.op_id,
+            **details,
+        }
+    )
+
+
+def handle_completion(loop: LoopState, completion: Completion) -> None:
+    """Records an operation as ok, fail or info, passes it back to the workload, and frees its worker."""
+    at_ns, worker = loop.elapsed_ns(), loop.workers[completion.worker]
+    invoked = worker.open_op
+    if invoked is None or completion.op != worker.op_id:
+        raise AssertionError(f"worker {worker.number} has {worker.op_id} open, the cluster completed {completion.op}")
+    completed, error = classify_completion(invoked, completion)
+    details = _completion_details(completion, error)
+    session_lost = _has_lost_session(loop, invoked, completion)
+    if session_lost and completed.type == "ok" and is_read(invoked.f, invoked.value):
+        # The client reconnected during this read. The read is discarded, because session guarantees do not cover it.
+        details["error"] = list(SESSION_LOST_ERROR)
+        _append_history_event(loop, worker, msgspec.structs.replace(invoked, type="fail"), at_ns, details)
+    else:
+        _append_history_event(loop, worker, completed, at_ns, details)
+    loop.load.observe(completed)
+    loop.log.completions.append((at_ns, completed.workload, completed.f, completed.type))
+    if completed.type == "ok":
+        _track_successful_operation(loop, invoked, completed, details["node"], at_ns)
+    if loop.is_final_phase:
+        _track_final_operation(loop, invoked, completed, completion)
+    worker.end_operation(completed, session_lost=session_lost)
+    loop.idle_workers.append(worker.number)
+    loop.error_tracker.record_completion(invoked, completion, at_ns)
+
+
+def _completion_details(completion: Completion, error: list[Any] | None) -> dict[str, Any]:
+    """Returns the fields that a completion event has in the history, beyond those of the operation itself."""
+    attempts = completion.attempts
+    details: dict[str, Any] = {"node": ""}
+    if attempts:
+        details["node"] = attempts[-1].served_by or attempts[-1].node
+    if completion.waited_ns:
+        details["waited"] = completion.waited_ns
+    if error:
+        details["error"] = error
+    if error or len(attempts) > 1:
+        details["attempts"] = [{"node": attempt.node, "error": attempt.error} for attempt in attempts]
+    return details
+
+
+def _has_lost_session(loop: LoopState, op: Op, completion: Completion) -> bool:
+    """Returns whether the client lost its session during an operation, in a store that offers session guarantees.
+
+    A client closes a connection that has failed. Its session ends with that connection, and so do guarantees such as
+    read-your-writes.
+    """
+    if loop.plan.promises not in SESSION_CONSISTENCY_LEVELS or WORKLOADS[op.workload].owned:
+        return False
+    return any(not attempt.has_response and not attempt.definite for attempt in completion.attempts)
+
+
+def _track_successful_operation(loop: LoopState, invoked: Op, completed: Op, node: str, at_ns: int) -> None:
+    """Updates the loop's bookkeeping after a successful operation, such as the queue contents and read results."""
+    workload = WORKLOADS[completed.workload]
+    if not is_read(invoked.f, invoked.value):
+        loop.fault_timing.record_update(at_ns)
+    elif loop.convergence_results is not None:
+        loop.convergence_results.setdefault(ReadId.from_op(invoked), set()).add(
+            _order_independent_repr(completed.value)
+        )
+    if workload.final == DRAIN:
+        _track_queue_contents(loop, completed)
+    if at_ns < loop.log.baseline_end_ns and completed.f == workload.final:
+        loop.baseline_read_nodes.add(node)
+    loop.fault_scheduler.record_event("op-ok", node, at_ns)
+
+
+def _order_independent_repr(value: Any) -> str:
+    """Returns a repr with sorted elements, because nodes may return the same set or map in different orders."""
+    if isinstance(value, list):
+        return repr(sorted(value, key=repr))
+    if isinstance(value, dict):
+        return repr(sorted(value.items()))
+    return repr(value)
+
+
+def _track_final_operation(loop: LoopState, invoked: Op, completed: Op, completion: Completion) -> None:
+    """Records whether a test write on the healed cluster has succeeded, and which nodes have served the final reads."""
+    workload = WORKLOADS[completed.workload]
+    if completed.f == workload.final:
+        loop.error_tracker.record_final_read(ReadId.from_op(invoked), completion)
+    # In some workloads a rejection, such as "the lock is taken", is a normal response and shows that the store works.
+    is_regular_rejection = workload.refuses and completion.attempts and completion.attempts[-1].was_rejected
+    if completed.type != "ok" and not is_regular_rejection:
+        return
+    if (completed.f, completed.key) == (workload.update, workload.key or RECOVERY_PROBE_KEY):
+        loop.has_committed_probe = True
+    elif completed.f == workload.final:
+        read_id = ReadId.from_op(invoked)
+        loop.served_final_reads.update((read_id, node) for node in _nodes_that_served_read(loop, completion))
+
+
+def _nodes_that_served_read(loop: LoopState, completion: Completion) -> list[str]:
+    """Returns the node that served a read, and the nodes that redirected the client on the way.
+
+    In some stores only the leader serves reads, and followers respond "unavailable". Such a response counts as a
+    redirect too. It does not if all nodes served reads before the first fault, because then the store is not of that
+    kind.
+    """
+    unavailable_means_redirect = len(loop.baseline_read_nodes) < len(loop.plan.node_ids)
+    redirecting_nodes = [
+        attempt.node
+        for attempt in completion.attempts
+        if attempt.was_redirected or (unavailable_means_redirect and attempt.was_unavailable)
+    ]
+    return [completion.attempts[-1].node, *redirecting_nodes]
+
+
+def _track_queue_contents(loop: LoopState, op: Op) -> None:
+    """Updates the set of elements that a queue should hold, after a successful enqueue or dequeue."""
+    elements = loop.queued_elements.setdefault((op.workload, op.key), set())
+    if op.f == WORKLOADS[op.workload].update:
+        elements.add(op.value)
+    elif isinstance(op.value, dict):
+        elements.discard(op.value[UNACKNOWLEDGED])
+    else:
+        elements.discard(op.value)

@@ -1,0 +1,142 @@
+"""Prepares scripted faults, which never overlap another fault, for replaying and minimizing a failure.
+
+Examples are crashes at a chosen system call, and compound faults. Their fault types have the flag `exclusive`.
+
+Such a fault waits for writes, elections and restarts. So its duration differs in each run, and all later faults shift.
+A replay therefore needs extra time, and its clients must run until the faults are over.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from splitbrain.harness.cluster import Fault
+from splitbrain.harness.driver.scenario import Scenario
+from splitbrain.harness.failures.fault_start_end_times import (
+    has_fixed_times,
+    scheduled_end_time_ns,
+    scheduled_start_time_ns,
+)
+from splitbrain.harness.faults.catalog import FAULT_TYPES
+from splitbrain.harness.faults.crash import CRASH
+from splitbrain.harness.faults.describe_crash import Crash, crashes_from_parameters, crashes_to_parameters
+from splitbrain.harness.faults.schedule import postpone_faults
+from splitbrain.harness.faults.trigger_store_maintenance import MAINTENANCE
+from splitbrain.harness.faults.triggers import remove_dangling_references
+from splitbrain.harness.util.units import SECOND
+
+# In a replay, scripted faults may take this much longer than in the original run. 0.5 means 50 % longer.
+SLOWDOWN_ALLOWANCE = 0.5
+LOAD_AFTER_FAULTS_NS = 2 * SECOND
+SINGLE_CRASH_PARAMETERS: dict[str, Any] = {"again": [], "promote": False, "restart_again": False, "survives": 0}
+"""These parameters describe a single crash, after which the node simply restarts."""
+
+
+def is_scripted_fault(fault: Fault) -> bool:
+    return FAULT_TYPES[fault.family].exclusive
+
+
+def has_scripted_faults(scenario: Scenario) -> bool:
+    """Returns whether the scenario runs on real nodes and has a fault that must not overlap any other fault."""
+    return scenario.plan.cluster != "sim" and any(map(is_scripted_fault, scenario.faults))
+
+
+def adapt_scripted_faults_for_replay(scenario: Scenario, reached_fault_ids: Collection[str]) -> Scenario:
+    """Adapts a scenario with scripted faults (which take several steps and never overlap) for a replay.
+
+    Faults that never started in the original run are dropped. They have not chosen where to crash the node, so a faster
+    replay would test something new with them. The recorded operations are dropped too, because they pause wherever the
+    original run had an outage.
+    """
+    plan = scenario.plan
+    baseline_end_ns = scenario.periods[0] or plan.baseline_ns
+    faults_end_ns = scenario.periods[1] or plan.faults_end_ns
+    reached_faults = [fault for fault in scenario.faults if fault.id in reached_fault_ids]
+    faults = remove_dangling_references(reached_faults, faults_end_ns)
+    last_start_ns = max((fault.at for fault in faults if isinstance(fault.at, int)), default=0)
+    faults_end_ns = max(faults_end_ns, last_start_ns + extra_run_time_for_slow_faults_ns(faults))
+    # Compute a new duration. The original run may have been much longer than needed, because its last fault may have
+    # waited for a node that could not start.
+    plan = replace(plan, seconds=round((faults_end_ns + LOAD_AFTER_FAULTS_NS) / SECOND, 1))
+    # The values are the end of the fault-free start, the end of the faults, and the planned end of the faults. If the
+    # planned end is set, the run is never extended with new faults.
+    periods = baseline_end_ns, faults_end_ns, faults_end_ns
+    return replace(scenario, plan=plan, faults=faults, operations=None, periods=periods)
+
+
+def extra_run_time_for_slow_faults_ns(faults: Sequence[Fault]) -> int:
+    """Returns how much longer a run must be, so that its last fault still starts if earlier faults run slowly."""
+    all_but_last = sorted(filter(has_fixed_times, faults), key=scheduled_start_time_ns)[:-1]
+    exclusive_ns = sum(
+        scheduled_end_time_ns(fault) - scheduled_start_time_ns(fault)
+        for fault in all_but_last
+        if is_scripted_fault(fault)
+    )
+    return round(SLOWDOWN_ALLOWANCE * exclusive_ns)
+
+
+def close_gaps_between_faults(faults: Sequence[Fault], max_gap_ns: int) -> list[Fault]:
+    """Moves faults earlier, so that at most `max_gap_ns` passes idly before and after each scripted fault.
+
+    The faults must have fixed times, and be sorted by their start.
+    """
+    moved_faults: list[Fault] = []
+    shift_ns = 0
+    for fault in faults:
+        if moved_faults and (is_scripted_fault(fault) or is_scripted_fault(moved_faults[-1])):
+            gap_ns = scheduled_start_time_ns(fault) - shift_ns - max(map(scheduled_end_time_ns, moved_faults))
+            shift_ns += max(0, gap_ns - max_gap_ns)
+        moved_faults += postpone_faults([fault], -shift_ns)
+    return moved_faults
+
+
+def disable_torn_writes(fault: Fault) -> Fault:
+    """Returns a copy of the fault whose power cut loses all unsynced data instead of a random part of it.
+
+    This is easier to reproduce, because the part that survives differs between runs even with the same seed.
+    """
+    return _override_active_parameters(fault, {"survives": 0})
+
+
+def generate_simpler_crash_faults(fault: Fault) -> Iterator[Fault]:
+    """Yields simpler variants of a `crash` fault, which may crash a node several times.
+
+    The first variants keep only one of the crashes each, starting with the last crash. The remaining variants each turn
+    off one option, such as a second restart.
+    """
+    if fault.family != CRASH.name:
+        return
+    first_crash_only = _override_active_parameters(fault, SINGLE_CRASH_PARAMETERS)
+    # Each variant keeps one crash. Remove the first crash's parameters, so that other crashes do not inherit them.
+    shared_parameters = {
+        name: value for name, value in first_crash_only.parameters.items() if name not in Crash.__struct_fields__
+    }
+    variants = [
+        replace(first_crash_only, parameters=shared_parameters | crashes_to_parameters([crash]))
+        for crash in reversed(crashes_from_parameters(fault.parameters)[1:])
+    ]
+    variants.append(first_crash_only)
+    variants += [_override_active_parameters(fault, {name: value}) for name, value in SINGLE_CRASH_PARAMETERS.items()]
+    later_crashes = list(fault.parameters.get("again", ()))
+    for index in range(len(later_crashes)):
+        remaining_crashes = later_crashes[:index] + later_crashes[index + 1 :]
+        variants.append(_override_active_parameters(fault, {"again": remaining_crashes}))
+    yield from (variant for variant in variants if variant != fault)
+
+
+def split_maintenance_fault_by_action(fault: Fault, actions: Sequence[str]) -> Iterator[Fault]:
+    """Yields a copy of a maintenance fault for each of `actions`. Each copy performs only that one action."""
+    if fault.family == MAINTENANCE.name and "action" not in fault.parameters:
+        for action in actions:
+            yield replace(fault, parameters={**fault.parameters, "action": action})
+
+
+def _override_active_parameters(fault: Fault, values: dict[str, Any]) -> Fault:
+    """Returns a copy of the fault with new parameter values. Only parameters that the fault uses are changed."""
+    changes = {name: value for name, value in values.items() if fault.parameters.get(name)}
+    if fault.family == CRASH.name and fault.kind in {"kill", "stall"}:
+        changes.pop("survives", None)
+    return replace(fault, parameters={**fault.parameters, **changes})

@@ -1,0 +1,118 @@
+"""Loads the scenario to replay from a scenario file, or from the folder of an earlier run."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any, TypeVar
+
+import msgspec
+
+from splitbrain.harness.analysis.findings import Failure
+from splitbrain.harness.cluster import Fault
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.driver.recorder import read_json_lines
+from splitbrain.harness.driver.scenario import Scenario, generate_scenario
+from splitbrain.harness.failures.adapt_scripted_faults import adapt_scripted_faults_for_replay, has_scripted_faults
+from splitbrain.harness.failures.portable_paths import rebase_plan_paths
+from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
+from splitbrain.harness.failures.validate_scenario import validate_scenario
+from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.run_dir import find_run_folder
+from splitbrain.harness.sim.env.environment_parameters import Conditions
+from splitbrain.harness.util.errors import UsageError
+from splitbrain.workloads.scripted import planned_ops_from_events
+
+SCENARIO_FILE = "scenario.json"
+UNKNOWN_VERSION = "?"
+Decoded = TypeVar("Decoded")
+
+
+class ReplaySource(msgspec.Struct, frozen=True):
+    """Holds a scenario to replay, and what is known about its original run.
+
+    Attributes:
+        scenario_path: The scenario's file. It does not exist if the scenario was rebuilt from the other files of a run.
+        trace_hash: The hash of the original trace. It is empty if it is unknown, or if the run was not simulated.
+        trace_dependencies: The versions of everything besides the scenario that the original trace depends on.
+    """
+
+    scenario_path: Path
+    scenario: Scenario
+    trace_hash: str = ""
+    trace_dependencies: dict[str, str] = {}
+
+    @property
+    def run_folder(self) -> Path | None:
+        """Returns the folder of the original run, or None if the scenario is a standalone file."""
+        folder = self.scenario_path.parent
+        if self.scenario_path.name == SCENARIO_FILE and (folder / "run.json").is_file():
+            return folder
+        return None
+
+
+def load_replay_source(results_folder: Path, name_or_path: str) -> ReplaySource:
+    """Loads a scenario file, or a run by its folder or name. Raises `UsageError` if it is missing or invalid."""
+    if (file := Path(name_or_path)).is_file():
+        scenario = decode_json_file(file, Scenario)
+        scenario = msgspec.structs.replace(scenario, plan=rebase_plan_paths(scenario.plan, file.parent, Path()))
+        return ReplaySource(file, validate_scenario(scenario, name_or_path))
+    folder = find_run_folder(results_folder, name_or_path)
+    metadata = decode_json_file(folder / "run.json", dict[str, Any])
+    scenario_path = folder / SCENARIO_FILE
+    if scenario_path.is_file():
+        scenario = validate_scenario(decode_json_file(scenario_path, Scenario), str(scenario_path))
+        trace_hash = metadata.get("trace_hash") or ""
+        source = ReplaySource(scenario_path, scenario, trace_hash, read_recorded_code_versions(metadata))
+    elif metadata.get("cluster") == "sim":
+        raise UsageError(f"{folder} has no {SCENARIO_FILE}, so it cannot be repeated")
+    else:
+        source = ReplaySource(scenario_path, _rebuild_scenario_from_run(folder, metadata))
+    if has_scripted_faults(source.scenario):
+        return msgspec.structs.replace(
+            source, scenario=adapt_scripted_faults_for_replay(source.scenario, _read_reached_faults(folder))
+        )
+    return source
+
+
+def decode_json_file(path: Path, expected_type: type[Decoded]) -> Decoded:
+    try:
+        return msgspec.json.decode(path.read_bytes(), type=expected_type)
+    except (OSError, msgspec.DecodeError, RecursionError) as error:
+        raise UsageError(f"{path} cannot be replayed: {error}") from error
+
+
+def _read_reached_faults(run_folder: Path) -> set[str]:
+    """Returns the ids of the faults that a run has begun to inject. Faults that it gave up early are left out."""
+    steps = read_json_lines(run_folder / "faults.jsonl")
+    requested_ids = {step["fault"] for step in steps if step["phase"] == FaultPhase.REQUESTED}
+    return requested_ids - {step["fault"] for step in steps if step["phase"] == FaultPhase.NOT_REACHED}
+
+
+def _rebuild_scenario_from_run(run_folder: Path, metadata: dict[str, Any]) -> Scenario:
+    """Rebuilds the scenario of a run on real nodes from the run's files. Raises `UsageError`."""
+    try:
+        plan = msgspec.convert(metadata["plan"], Plan)
+        failure = msgspec.convert(metadata.get("failure"), Failure | None)
+        history = read_json_lines(run_folder / "history.jsonl")
+    except (KeyError, msgspec.DecodeError) as error:
+        raise UsageError(f"{run_folder} cannot be replayed: {error}") from error
+    faults = decode_json_file(run_folder / "schedule.json", tuple[Fault, ...])
+    scenario = Scenario(plan, Conditions(), faults, planned_ops_from_events(history), failure=failure)
+    validate_scenario(scenario, str(run_folder))
+    # The nodes' Raft settings follow from the plan alone, so they can be generated again.
+    return replace_scenario_fields(scenario, conditions=generate_scenario(plan).conditions)
+
+
+def read_recorded_code_versions(metadata: dict[str, Any]) -> dict[str, str]:
+    """Returns the versions of Python, the node and the simulator, and the machine type, from a run.json.
+
+    A replay is certain to be identical to the original run only if all of them are the same.
+    """
+    host = metadata.get("host") or {}
+    python_version = str(host.get("python", UNKNOWN_VERSION))
+    return {
+        "Python": ".".join(python_version.split(".")[:2]),
+        "machine": str(host.get("machine", UNKNOWN_VERSION)),
+        "node": str((metadata.get("build") or {}).get("digest", UNKNOWN_VERSION)),
+        "simulator": str(metadata.get("simulator", UNKNOWN_VERSION)),
+    }

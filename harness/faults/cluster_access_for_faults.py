@@ -1,0 +1,89 @@
+"""Gives faults access to a cluster of real nodes: its processes, network, disks and administrative API."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import partial
+
+import msgspec
+
+from splitbrain.harness.adapters.cluster_operator import ClusterOperator
+from splitbrain.harness.cluster import Edge
+from splitbrain.harness.disk.crash_coverage import CrashCoverage
+from splitbrain.harness.disk.disk_fault_interface import Disks
+from splitbrain.harness.net.interface import is_port_open
+from splitbrain.harness.net.partitions import PartitionTracker
+from splitbrain.harness.nodes.cluster_node import ClusterNode, NodeProgram
+from splitbrain.harness.util.condition_waiters import Waiters
+
+CONNECT_TIMEOUT_SECONDS = 0.2
+
+
+class FaultContext(msgspec.Struct, frozen=True):
+    """The parts of a real cluster that faults act on and observe."""
+
+    nodes: dict[str, ClusterNode]
+    # Each node listens for its clients on this port.
+    port: int
+    # `optional_partitions` is None if the network cannot be controlled, and `no_network_reason` then says why.
+    optional_partitions: PartitionTracker | None
+    no_network_reason: str | None
+    # `optional_disks` is None if fsync cannot be intercepted, and `no_disks_reason` then says why.
+    optional_disks: Disks | None
+    no_disks_reason: str | None
+    admin: ClusterOperator
+    # A fault calls this function when it discovers that a node has exited unexpectedly.
+    on_unexpected_exit: Callable[[ClusterNode], None]
+    # `get_program` returns the program to start, given a node's name and a build such as `OTHER_BUILD`.
+    get_program: Callable[[str, str], NodeProgram]
+    # This function returns how many updates the store has acknowledged to clients so far.
+    acknowledged_updates: Callable[[], int] = lambda: 0
+    # `is_under_load` returns whether the clients are still sending updates.
+    is_under_load: Callable[[], bool] = lambda: True
+    crash_coverage: CrashCoverage = msgspec.field(default_factory=CrashCoverage)
+    # This list holds how long each leader failover took, as measured by the multi-step (compound) faults.
+    failover_seconds: list[float] = msgspec.field(default_factory=list)
+    # `waiters` wakes up waiting threads whenever an update is acknowledged or a node starts to serve.
+    waiters: Waiters = msgspec.field(default_factory=Waiters)
+
+    @property
+    def partitions(self) -> PartitionTracker:
+        """Returns the partition tracker. Network faults can rely on it, because they never start without one."""
+        assert self.optional_partitions is not None
+        return self.optional_partitions
+
+    @property
+    def disks(self) -> Disks:
+        """Returns the interface to the nodes' disks. It must exist, since disk faults start only if it does."""
+        assert self.optional_disks is not None
+        return self.optional_disks
+
+    def accepts_connections(self, node: str) -> bool:
+        """Returns whether the node's port accepts connections. The kernel accepts them even for a stopped process."""
+        address = self.nodes[node].address
+        if partitions := self.optional_partitions:
+            # The probe connects from the address of this node's clients, because faults never block that path.
+            return partitions.network.can_connect(partitions.client_addresses[node], address, self.port) is True
+        if ":" not in address:
+            address = f"{address}:{self.port}"
+        return is_port_open(address, CONNECT_TIMEOUT_SECONDS)
+
+    def find_kill_survivors(self, killed: Iterable[ClusterNode]) -> list[str]:
+        """Returns the killed nodes whose port still accepts connections, although they have not been restarted."""
+        return [node.name for node in killed if node.call_while_down(partial(self.accepts_connections, node.name))]
+
+    def update_serving_nodes(self) -> None:
+        """Marks each newly started node as serving once its port accepts connections."""
+        for name, node in self.nodes.items():
+            if not node.is_down and not node.is_serving:
+                pid = node.pid
+                if self.accepts_connections(name):
+                    node.mark_listening(pid)
+                    self.waiters.notify()
+
+
+class FaultTargets(msgspec.Struct, frozen=True):
+    """The nodes and links that a fault affects, after targets such as `leader` have been resolved."""
+
+    nodes: tuple[str, ...]  # If the leader is among the target nodes, it comes last.
+    edges: tuple[Edge, ...] = ()

@@ -1,0 +1,188 @@
+"""Blocks real nodes in their fsync calls, so that a script can inject a fault between two steps of an election.
+
+This module knows no file names. It recognizes the sync of the log as the one that accompanies every update. It
+recognizes the start of an election campaign as the first file system call that an idle node without a leader makes.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from functools import partial
+
+from splitbrain.harness.disk.disk_fault_interface import TrapMode, TrapSpec
+from splitbrain.harness.faults.compound.fault_injection_interface import Injection
+from splitbrain.harness.faults.compound.run_on_real_nodes import get_real_cluster_controls
+from splitbrain.harness.faults.compound.scenario_scripting_api import (
+    LEADER_POLL_SECONDS,
+    START_TIMEOUT_SECONDS,
+    ActiveInjection,
+    NoLeaderError,
+    Script,
+)
+
+ANY_CALL = TrapSpec(TrapMode.BEFORE)
+ANY_SYNC = TrapSpec(TrapMode.BEFORE, pattern="sync *")
+# This trap never blocks the node. It only records which file system calls the node makes.
+RECORD_ONLY = TrapSpec(None)
+
+LOG_SYNC_SAMPLE_COUNT = 3
+UPDATES_PER_SAMPLE = 2
+# Polling faster would slow the node down, because the disk daemon handles both the polls and the node's system calls.
+TRAP_POLL_SECONDS = 0.005
+
+# A node counts as idle if it makes no file system call for this share of the time that a failover takes.
+# The idle time must exceed the pauses between a starting node's calls, and be shorter than an election timeout.
+IDLE_SHARE = 1 / 5
+# A disk is stalled for this fraction of the failover time: several heartbeats, but less than an election timeout.
+STALL_SHARE = 1 / 4
+
+
+class SyncBlocker:
+    """Freezes a node's disk: blocks the next file system call that matches `trap`, and all calls after it."""
+
+    def __init__(self, script: Script, node: str, trap: TrapSpec) -> None:
+        """Starts to watch the node's system calls. Replaces any earlier trap atomically, so that no call is missed."""
+        self.node = node
+        self.blocked_point: str | None = None
+        self._script, self._trap = script, trap
+        self._disks = get_real_cluster_controls(script).ctx.disks
+        self._has_ever_blocked = False
+        self._disks.arm_trap(node, trap)
+        injection = Injection(
+            "held sync", partial(self._disks.disarm_trap, node), lambda: self._has_ever_blocked or None
+        )
+        self.active_injection = script.track_injection(
+            injection, f"began to hold the disk of {node}", f"released the disk of {node}"
+        )
+
+    def is_node_blocked(self) -> bool:
+        self.blocked_point = self.blocked_point or self._disks.trap_state(self.node).fired_at
+        self._has_ever_blocked |= self.blocked_point is not None
+        return self.blocked_point is not None
+
+    async def wait_until_blocked(self, timeout_seconds: float) -> None:
+        await wait_until_all_blocked(self._script, [self], timeout_seconds)
+
+    def advance_to_next_call(self) -> None:
+        """Lets the blocked calls continue, and blocks the node again at its next matching call."""
+        self.blocked_point = None
+        self._disks.arm_trap(self.node, self._trap)
+
+    def record_blocked_point(self) -> None:
+        self._script.record_step(f"{self.node} waits before `{self.blocked_point}`")
+
+
+class CampaignBlocker(SyncBlocker):
+    """Blocks a restarted node when it starts an election, just before it persists its vote for itself.
+
+    The node then requests votes as soon as it is released, without waiting for an election timeout.
+    """
+
+    def __init__(self, script: Script, node: str) -> None:
+        super().__init__(script, node, ANY_CALL)
+        self._last_call_seconds = script.elapsed_seconds
+        self._is_campaigning = False
+
+    def is_node_blocked(self) -> bool:
+        """Returns whether the node is blocked at the start of an election. Lets any earlier system call continue.
+
+        Callers must poll this method often, because each system call of the starting node waits for the next poll.
+        """
+        if not self._is_campaigning and super().is_node_blocked():
+            idle_seconds = self._script.elapsed_seconds - self._last_call_seconds
+            is_serving = self._script.controls.is_serving(self.node)
+            self._is_campaigning = is_serving and idle_seconds >= IDLE_SHARE * self._script.failover_seconds
+            if not self._is_campaigning:
+                self.advance_to_next_call()
+                self._last_call_seconds = self._script.elapsed_seconds
+        return self._is_campaigning
+
+
+async def wait_until_started(script: Script, nodes: Sequence[str], blockers: Sequence[CampaignBlocker]) -> None:
+    """Waits until the nodes serve. Meanwhile polls the blockers, which would otherwise keep a node from starting."""
+
+    def poll_blockers_and_check_serving() -> bool:
+        for blocker in blockers:
+            blocker.is_node_blocked()
+        return all(map(script.controls.is_serving, nodes))
+
+    timeout_seconds = START_TIMEOUT_SECONDS * script.controls.time_scale
+    await script.wait_until(poll_blockers_and_check_serving, timeout_seconds, TRAP_POLL_SECONDS)
+
+
+async def identify_log_fsync(script: Script) -> TrapSpec:
+    """Observes a few updates, and returns a trap for the sync that accompanies most of them, or else for any sync."""
+    disks = get_real_cluster_controls(script).ctx.disks
+    counts: Counter[str] = Counter()
+    try:
+        for _ in range(LOG_SYNC_SAMPLE_COUNT):
+            for node in script.nodes:
+                disks.arm_trap(node, RECORD_ONLY)
+            if not await script.wait_for_updates(UPDATES_PER_SAMPLE):
+                break
+            for node in script.nodes:
+                counts.update(point for point in disks.trap_state(node).seen if point.startswith("sync "))
+    finally:
+        for node in script.nodes:
+            disks.disarm_trap(node)
+    if not counts:
+        return ANY_SYNC
+    return TrapSpec(TrapMode.BEFORE, only=max(counts, key=counts.__getitem__))
+
+
+async def wait_until_all_blocked(script: Script, blockers: Sequence[SyncBlocker], timeout_seconds: float) -> bool:
+    """Waits until every blocker has blocked its node, and returns whether that happened in time."""
+
+    def are_all_nodes_blocked() -> bool:
+        # Every blocker must be polled, or its node makes no progress. `all()` would stop at the first False.
+        return sum(blocker.is_node_blocked() for blocker in blockers) == len(blockers)
+
+    if not await script.wait_until(are_all_nodes_blocked, timeout_seconds, TRAP_POLL_SECONDS):
+        return False
+    for blocker in blockers:
+        blocker.record_blocked_point()
+    return True
+
+
+async def cut_power_during_sync(script: Script, nodes: Sequence[str]) -> ActiveInjection:
+    """Cuts the nodes' power while they are blocked in the sync of several updates, which they may have acknowledged.
+
+    A node with a single event loop accepts no updates while it is blocked. So one sync is blocked for a batch of
+    updates to queue up, and the power is cut during the next sync.
+    """
+    stall_seconds = STALL_SHARE * script.failover_seconds
+    blockers = [SyncBlocker(script, node, ANY_SYNC) for node in nodes]
+    await script.sleep(stall_seconds)
+    for blocker in blockers:
+        blocker.advance_to_next_call()
+    await script.sleep(stall_seconds)
+    for blocker in blockers:
+        if blocker.is_node_blocked():
+            blocker.record_blocked_point()
+    outage = script.cut_power(*nodes)
+    script.undo(*(blocker.active_injection for blocker in blockers))
+    return outage
+
+
+async def release_syncs_one_by_one_until_elected(script: Script, blockers: Sequence[SyncBlocker]) -> SyncBlocker:
+    """Releases one sync at a time until one of the nodes is elected, and returns the blocker of that node.
+
+    At that point, no node has synced an entry of the new term. A voter that responds before its vote is durable is
+    even still blocked in the sync of that vote. Raises `NoLeaderError`.
+    """
+    blocker_by_node = {blocker.node: blocker for blocker in blockers}
+    release_queue: list[SyncBlocker] = []
+    timeout_seconds = script.election_timeout_seconds
+    deadline = script.elapsed_seconds + timeout_seconds
+    while script.elapsed_seconds < deadline:
+        release_queue += [blocker for blocker in blockers if blocker not in release_queue and blocker.is_node_blocked()]
+        # A node may have sent messages just before its sync was blocked. The sleep lets those messages arrive.
+        await script.sleep(TRAP_POLL_SECONDS if release_queue else LEADER_POLL_SECONDS / 2)
+        if leader := script.current_leader(list(blocker_by_node)):
+            script.record_step(f"{leader} leads")
+            return blocker_by_node[leader]
+        if release_queue:
+            release_queue.pop(0).advance_to_next_call()
+    script.record_step(f"no leader appeared within {timeout_seconds:.3g} s")
+    raise NoLeaderError

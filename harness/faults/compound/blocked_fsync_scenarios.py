@@ -1,0 +1,284 @@
+"""Defines compound faults that block or fail syncs, in order to reach states that normally last only a millisecond.
+
+To a node, a blocked sync is just a slow disk, which a correct store must survive like the kills, power cuts and
+partitions around it. So these faults are fair even if the cluster does not behave as a script expects.
+"""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Sequence
+from contextlib import ExitStack
+
+from splitbrain.harness.disk.disk_fault_interface import SyncFault
+from splitbrain.harness.faults.compound.block_node_at_fsync import (
+    ANY_SYNC,
+    STALL_SHARE,
+    CampaignBlocker,
+    SyncBlocker,
+    cut_power_during_sync,
+    identify_log_fsync,
+    release_syncs_one_by_one_until_elected,
+    wait_until_all_blocked,
+    wait_until_started,
+)
+from splitbrain.harness.faults.compound.compound_fault_definition import CompoundFault
+from splitbrain.harness.faults.compound.fault_injection_interface import Injection
+from splitbrain.harness.faults.compound.leader_election_scenarios import UPDATES_TO_EXPOSE_LOSS, isolate_each_new_leader
+from splitbrain.harness.faults.compound.restart_scenarios import cut_power_of_followers
+from splitbrain.harness.faults.compound.run_on_real_nodes import RealControls, get_real_cluster_controls
+from splitbrain.harness.faults.compound.scenario_scripting_api import Script, ScriptAbortedError
+
+# An isolated leader gets this fraction of the failover time to append entries that it cannot commit.
+# This fraction of a failover amounts to a little less than an election timeout.
+TAIL_SHARE = 0.4
+
+ELECTION_FAULT_TYPES = frozenset({"partition", "kill", "pause", "power", "stall"})
+
+
+def _split_voters(script: Script, *candidates: str) -> tuple[list[str], list[str]]:
+    """Returns two lists: the nodes that will vote for the candidates, and the nodes that take no part.
+
+    The voters are one node short of a majority, so they form a majority only together with a candidate.
+    """
+    others, voter_count = script.other_nodes(*candidates), len(script.nodes) // 2
+    return others[:voter_count], others[voter_count:]
+
+
+async def request_votes_twice_in_one_term(script: Script) -> None:
+    """Asks the same voters twice in one term, with a power cut in between.
+
+    If they have forgotten their votes, or have responded before the votes were durable, the term has two leaders, and
+    both then serve clients.
+    """
+    rival = await script.wait_for_stable_leader()
+    favorite = script.other_nodes(rival)[0]
+    voters, bystanders = _split_voters(script, rival, favorite)
+    script.controls.prepare_power_cut(voters)
+    log_sync = await identify_log_fsync(script)
+
+    # The voters are killed so that they fall behind, and can later vote for either candidate.
+    # The two candidates are then stopped just before they request votes for the same term.
+    # Without pre-vote, a candidate's first sync is blocked. With pre-vote, it has to wait for the killed voters anyway.
+    outage = script.kill(*voters)
+    await script.wait_for_updates(2, script.failover_seconds)
+    rival_outage = script.kill(rival)
+    campaigns = [CampaignBlocker(script, rival), CampaignBlocker(script, favorite)]
+    for node in bystanders:
+        script.kill(node)
+    rival_isolation = script.isolate(rival)
+    script.undo(rival_outage)
+    await wait_until_started(script, [rival], campaigns)
+    await wait_until_all_blocked(script, campaigns, script.failover_seconds)
+    script.undo(outage)
+    await wait_until_started(script, voters, campaigns)
+
+    # Each blocked sync slows down the election, which has to finish before it times out.
+    # To save time, only the log's syncs are blocked on the candidate that should win first (`favorite`).
+    voter_blockers = [SyncBlocker(script, node, ANY_SYNC) for node in voters]
+    favorite_blocker = SyncBlocker(script, favorite, log_sync)
+    if (
+        await release_syncs_one_by_one_until_elected(script, [favorite_blocker, *voter_blockers])
+        is not favorite_blocker
+    ):
+        raise ScriptAbortedError
+    term = script.controls.leader_term(favorite)
+    outage = script.cut_power(*voters)
+    # The new leader is isolated, because nodes that receive its heartbeats would not vote for the second candidate.
+    favorite_isolation = script.isolate(favorite)
+    script.undo(*(blocker.active_injection for blocker in voter_blockers), rival_isolation, outage)
+    await script.wait_until_serving(voters)
+    script.undo(campaigns[0].active_injection)
+    leader = await script.wait_for_leader([rival, *voters])
+    if script.controls.leader_term(leader) != term:
+        return
+
+    await script.wait_for_updates()
+    script.undo(favorite_isolation)
+    # If the store is buggy, the term now has two leaders. The first one needs time to reconnect to the voters.
+    await script.sleep(STALL_SHARE * script.failover_seconds)
+    script.undo_all()
+    await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS)
+    await _expose_state_as_leader(script, favorite)
+
+
+async def reenact_raft_figure_8(script: Script) -> None:
+    """Follows figure 8 of the Raft paper: entries of an old term reach a majority, and are overwritten all the same."""
+    first = await script.wait_for_stable_leader()
+    script.controls.prepare_power_cut(script.other_nodes(first))
+    log_sync = await identify_log_fsync(script)
+
+    # Figure 8 (a) of the Raft paper: the first leader accepts updates that reach no other node.
+    # Figure 8 (b): a second leader is elected, and is killed before any other node has synced its first entry.
+    isolation = script.isolate(first)
+    # The followers need some time to sync the entries that were in flight when the leader was isolated.
+    await script.sleep(STALL_SHARE * script.failover_seconds)
+    blockers = [SyncBlocker(script, node, log_sync) for node in script.other_nodes(first)]
+    second_blocker = await release_syncs_one_by_one_until_elected(script, blockers)
+    await second_blocker.wait_until_blocked(STALL_SHARE * script.failover_seconds)
+    second = second_blocker.node
+    voters, bystanders = _split_voters(script, first, second)
+    second_outage = script.kill(second)
+    bystander_outages = [script.cut_power(node) for node in bystanders]
+    outages = (script.kill(first), script.cut_power(*voters))
+    script.undo(*(blocker.active_injection for blocker in blockers), isolation, *outages)
+
+    # Figure 8 (c): the first leader is reelected. Its log syncs are blocked, so it can send only old-term entries.
+    script.controls.prepare_power_cut(voters)  # Each power cut has to be prepared separately.
+    await script.wait_until_serving([first, *voters])
+    first_blocker, *voter_blockers = [SyncBlocker(script, node, log_sync) for node in (first, *voters)]
+    if await release_syncs_one_by_one_until_elected(script, [first_blocker, *voter_blockers]) is not first_blocker:
+        raise ScriptAbortedError
+    await script.sleep(STALL_SHARE * script.failover_seconds)
+    script.undo(first_blocker.active_injection)
+    await wait_until_all_blocked(script, voter_blockers, script.failover_seconds)
+    for blocker in voter_blockers:
+        blocker.advance_to_next_call()
+    await wait_until_all_blocked(script, voter_blockers, STALL_SHARE * script.failover_seconds)
+    # A buggy leader now commits the entries of its old term by counting replicas, and needs time to apply them.
+    await script.sleep(STALL_SHARE / 2 * script.failover_seconds)
+
+    # Figure 8 (d): the second leader returns, and overwrites the entries of the first leader's old term.
+    pause = script.pause(first)
+    outage = script.cut_power(*voters)
+    script.undo(*(blocker.active_injection for blocker in voter_blockers), outage, second_outage)
+    await script.wait_until_serving([second, *voters])
+    if await script.wait_for_leader(script.other_nodes(first)) != second:
+        # The second leader lost, so the voters also got an entry of the new term, and the old entries are safe.
+        return
+    await script.wait_for_updates()
+    script.undo(pause, *bystander_outages)
+    await script.wait_for_updates()
+    await _expose_state_as_leader(script, first)
+
+
+async def send_commit_index_before_log_repair(script: Script) -> None:
+    """Lets a node with uncommitted entries learn the new commit index before it gets the entries that replace them."""
+    old_leader = await script.wait_for_stable_leader()
+    # Only outgoing links are blocked, so the leader still appends the updates that followers forward to it.
+    outgoing_block = script.block_outgoing(old_leader)
+    await script.sleep(TAIL_SHARE * script.failover_seconds)
+    # The old leader is killed, so that it cannot hear from the new leader or start an election yet.
+    outage = script.kill(old_leader)
+    leader = await script.wait_for_leader(script.other_nodes(old_leader))
+    # The new leader commits very few updates, so that its commit index stays below the old leader's last log index.
+    await script.wait_for_updates(1)
+    blocker = SyncBlocker(script, leader, ANY_SYNC)
+    script.undo(outgoing_block)
+    await blocker.wait_until_blocked(script.failover_seconds)
+    # Once a minority is isolated, the new leader cannot be replaced, and cannot commit without the old leader.
+    # A buggy old leader commits its stale entries and refuses to overwrite them, which blocks all new commits.
+    # That gives clients time to read the old leader's wrong state before a snapshot repairs it.
+    script.isolate(*script.largest_minority(leader, old_leader))
+    script.undo(outage)
+    await script.wait_until_serving([old_leader])
+    await script.sleep(STALL_SHARE * script.failover_seconds)
+    script.undo(blocker.active_injection)
+    await script.wait_for_updates()
+    await _expose_state_as_leader(script, old_leader)
+
+
+async def _expose_state_as_leader(script: Script, node: str) -> None:
+    """Makes the node the leader and lets it serve some updates, so that clients can observe its state."""
+    await script.promote(node)
+    await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS)
+
+
+async def cut_leader_power_during_sync(script: Script) -> None:
+    """Exposes leaders that count their own copy of an entry before it is durable."""
+    leader = await script.wait_for_stable_leader()
+    script.controls.prepare_power_cut([leader])
+    # These nodes must miss some entries. They are killed, because isolating them would only delay the entries.
+    lagging_nodes = script.largest_minority(leader)
+    absence = script.kill(*lagging_nodes)
+    outage = await cut_power_during_sync(script, [leader])
+    witnesses = script.largest_minority(leader, *lagging_nodes)
+    script.isolate(*witnesses)
+    script.undo(outage, absence)
+    await script.wait_until_serving([leader, *lagging_nodes])
+    await script.wait_for_leader(script.other_nodes(*witnesses))
+    await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS)
+
+
+async def fail_all_disks_then_cut_power(script: Script) -> None:
+    """Fails the syncs of all nodes and then cuts their power. An update that is acknowledged meanwhile is lost."""
+    script.controls.prepare_power_cut(script.nodes)
+    await script.wait_for_updates()
+    injection = fail_syncs(
+        get_real_cluster_controls(script), script.nodes, script.rng.choice((errno.EIO, errno.ENOSPC))
+    )
+    failure = script.track_injection(
+        injection, "made the syncs of all nodes fail", "cut the power of all nodes and started them"
+    )
+    await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS, script.failover_seconds)
+    script.undo(failure)
+    await script.wait_until_serving(script.nodes)
+    await script.wait_for_updates()
+
+
+def fail_syncs(controls: RealControls, nodes: Sequence[str], error: int) -> Injection:
+    """Fails all syncs of the nodes, which may then exit. Undoing the fault restarts them as after a power cut."""
+    ctx, fault_id, sync_fault = controls.ctx, controls.lifecycle.fault.id, SyncFault(error=error)
+    failing: list[str] = []
+
+    def count_failed_syncs() -> int:
+        return sum(ctx.disks.sync_counts(node).failed for node in nodes)
+
+    def restart_with_working_disks() -> None:
+        # `ExitStack` runs the cleanup steps from last to first, and runs all of them even if one raises.
+        with ExitStack() as cleanup:
+            cleanup.callback(controls.cut_power(failing).undo)
+            for node in failing:
+                cleanup.callback(ctx.disks.remove_sync_fault, node, sync_fault)
+            for node in nodes:
+                cleanup.callback(ctx.nodes[node].forbid_exit, fault_id)
+
+    failed_before = count_failed_syncs()
+    with ExitStack() as on_error:
+        on_error.callback(restart_with_working_disks)
+        for node in nodes:
+            ctx.nodes[node].allow_exit(fault_id)
+            ctx.disks.add_sync_fault(node, sync_fault)
+            failing.append(node)
+        on_error.pop_all()
+    return Injection("failed sync", restart_with_working_disks, lambda: count_failed_syncs() > failed_before or None)
+
+
+MOVES = (
+    CompoundFault(
+        name="double-vote",
+        summary="the voters of a new leader lose power, and another node asks for their votes in the same term",
+        run=request_votes_twice_in_one_term,
+        fault_types=ELECTION_FAULT_TYPES - {"pause"},
+        simulated_run=cut_power_of_followers,
+    ),
+    CompoundFault(
+        name="figure-8",
+        summary="two leaders take turns, and each is stopped before the first entry of its term has spread",
+        run=reenact_raft_figure_8,
+        fault_types=ELECTION_FAULT_TYPES,
+        simulated_run=isolate_each_new_leader,
+    ),
+    CompoundFault(
+        name="stale-tail",
+        summary="a deposed leader returns while the log of its successor is stalled, and is then elected again",
+        run=send_commit_index_before_log_repair,
+        fault_types=ELECTION_FAULT_TYPES - {"pause", "power"},
+        simulated_run=isolate_each_new_leader,
+    ),
+    CompoundFault(
+        name="leader-loses-power",
+        summary="the leader loses power in a sync, and restarts among nodes that have missed its last updates",
+        run=cut_leader_power_during_sync,
+        fault_types=ELECTION_FAULT_TYPES - {"pause"},
+        simulated_run=cut_power_of_followers,
+    ),
+    CompoundFault(
+        name="all-disks-fail",
+        summary="the syncs of all nodes fail, and then all nodes lose power",
+        run=fail_all_disks_then_cut_power,
+        fault_types=frozenset({"kill", "power", "disk"}),
+        needs_leader=False,
+        simulated_run=cut_power_of_followers,
+    ),
+)

@@ -1,0 +1,37 @@
+"""Defines `CompoundFault`, the record of a compound fault's script and its requirements on the store and cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Coroutine
+from dataclasses import dataclass
+
+from splitbrain.harness.faults.compound.scenario_scripting_api import Script
+
+ScriptFunction = Callable[[Script], Coroutine[float, None, None]]
+
+# A compound fault needs this many nodes, because a smaller cluster has no majority when one node is down.
+MIN_NODES = 3
+
+
+@dataclass(frozen=True, kw_only=True)
+class CompoundFault:
+    # Users select the fault by this name, as in `--faults compound:NAME`.
+    name: str
+    # Reports describe the fault with this summary, for example "the syncs of all nodes fail".
+    summary: str
+    run: ScriptFunction
+    # `fault_types` lists the simple faults that the script injects, such as "kill" and "partition".
+    # The script is skipped if the store is not meant to survive one of them, or if the machine cannot inject one.
+    fault_types: frozenset[str]
+    needs_leader: bool = True
+    # Many correct stores do not survive an opt-in fault, so it runs only if the user names it.
+    opt_in: bool = False
+    # `caveat` warns that some correct stores do not survive this fault. Reports print it next to a violation.
+    caveat: str | None = None
+    # The simulator runs `simulated_run` instead of `run`, if `run` needs features that only real nodes have.
+    simulated_run: ScriptFunction | None = None
+
+    def is_possible(self, excluded_types: Collection[str], *, node_count: int, has_leader: bool) -> bool:
+        if node_count < MIN_NODES or (self.needs_leader and not has_leader):
+            return False
+        return self.fault_types.isdisjoint(excluded_types)

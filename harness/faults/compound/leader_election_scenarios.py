@@ -1,0 +1,144 @@
+"""Defines compound faults that steer elections, so that a node with the wrong log gets its best chance to win."""
+
+from __future__ import annotations
+
+from splitbrain.harness.faults.compound.compound_fault_definition import CompoundFault
+from splitbrain.harness.faults.compound.scenario_scripting_api import (
+    DELAY_STEP_SHARE,
+    SLOW_LINK_SHARE,
+    ActiveInjection,
+    Script,
+)
+
+HANDOVER_ROUNDS = 3
+# The script tries this many times to get a lagging follower elected, since any node may happen to campaign first.
+LAGGING_ROUNDS = 2
+# If a store loses this many updates, a later read almost certainly shows the loss.
+UPDATES_TO_EXPOSE_LOSS = 10
+
+
+async def isolate_each_new_leader(script: Script) -> None:
+    """Leaves entries of several terms half replicated, and interrupts requests that are about to commit."""
+    leader = await script.wait_for_stable_leader()
+    previous_partition: ActiveInjection | None = None
+    for _ in range(HANDOVER_ROUNDS):
+        partition = script.rng.choice((script.isolate, script.block_outgoing))(leader)
+        if previous_partition is not None:
+            script.undo(previous_partition)
+        previous_partition = partition
+        leader = await script.wait_for_successor(leader)
+        await script.wait_for_updates(script.rng.choice((0, 0, 1, 3)))
+    await script.wait_for_updates()
+
+
+async def reelect_deposed_leader(script: Script) -> None:
+    """Exposes votes for the longer instead of the newer log, and mistakes in the repair of a diverged log."""
+    old_leader = await script.wait_for_stable_leader()
+    # Delayed responses keep the leader in office for a while, so it appends more entries that it cannot commit.
+    delay = await script.delay_responses(old_leader, step_count=3)
+    lost_requests = script.block_outgoing(old_leader)
+    await script.sleep(2 * DELAY_STEP_SHARE * script.failover_seconds)
+    # The last responses to the old leader are dropped, so it never learns that its latest entries were replicated.
+    lost_responses = script.block_incoming(old_leader)
+    isolation = script.isolate(old_leader)
+    script.undo(delay)
+    await script.sleep(2 * DELAY_STEP_SHARE * script.failover_seconds)
+    script.undo(lost_requests, lost_responses)
+    # The link to the old leader is slowed down, so that repairing its log takes several heartbeat intervals.
+    # The old leader therefore receives the new leader's heartbeats while its log still has conflicting entries.
+    slow_link = script.delay_messages(script.edges_to(old_leader), SLOW_LINK_SHARE * script.failover_seconds)
+    # The new leader commits only a few entries, so that the old leader's outdated log remains the longer one.
+    await script.wait_for_updates(3)
+    successor = await script.wait_for_leader(script.other_nodes(old_leader))
+    script.isolate(successor)
+    script.undo(isolation)
+    await script.wait_for_successor(successor)
+    await script.wait_for_updates(1, timeout_seconds=script.failover_seconds / 3)
+    script.undo(slow_link)
+    await script.promote(old_leader)
+    await script.wait_for_updates()
+
+
+async def favor_lagging_follower_in_election(script: Script) -> None:
+    """Exposes votes for a node that lacks committed entries of the current term."""
+    for _ in range(LAGGING_ROUNDS):
+        leader = await script.wait_for_stable_leader()
+        lag = script.isolate(*script.largest_minority(leader))
+        # This wait gives the lagging nodes a head start: they already campaign when the others lose the leader.
+        await script.sleep(0.7 * script.failover_seconds)
+        await script.wait_for_updates(1)
+        isolation = script.isolate(leader)
+        script.undo(lag)
+        await script.wait_for_successor(leader)
+        script.undo(isolation)
+    await script.wait_for_updates()
+
+
+async def deliver_stale_connection_after_failover(script: Script) -> None:
+    """Exposes followers that let an old request undo what they have acknowledged since."""
+    leader = await script.wait_for_stable_leader()
+    lagging_nodes = script.largest_minority(leader)
+    follower, *other_followers = script.other_nodes(leader, *lagging_nodes)
+    held_connection = script.hold_connection(leader, follower)
+    await script.wait_for_updates()
+    # Once the lagging nodes are isolated, the leader cannot commit without `follower`, whose connection is stalled.
+    # So if an update is still acknowledged, the leader must have reached `follower` over a second connection.
+    lag = script.isolate(*lagging_nodes)
+    await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS, timeout_seconds=1.5 * script.failover_seconds)
+    script.pause(leader)
+    if rivals := other_followers[: len(lagging_nodes) - 1]:
+        script.isolate(*rivals)
+    script.undo(held_connection, lag)
+    await script.wait_for_successor(leader)
+    await script.wait_for_updates()
+
+
+async def stall_and_release_links_in_random_order(script: Script) -> None:
+    """Reorders messages across links and passes through many asymmetric partitions, as FoundationDB's tests do."""
+    await script.wait_for_stable_leader()
+    edges = script.all_edges()
+    script.rng.shuffle(edges)
+    interval_seconds = script.failover_seconds / len(edges)
+    clogs = []
+    for edge in edges:
+        clogs.append(script.hold_messages([edge]))
+        await script.sleep(script.rng.uniform(0, 2 * interval_seconds))
+    script.rng.shuffle(clogs)
+    for clog in clogs:
+        script.undo(clog)
+        await script.sleep(script.rng.uniform(0, 2 * interval_seconds))
+
+
+MOVES = (
+    CompoundFault(
+        name="handover",
+        summary="each new leader is cut off at once, and its predecessor comes back",
+        run=isolate_each_new_leader,
+        fault_types=frozenset({"partition"}),
+    ),
+    CompoundFault(
+        name="deposed-leader",
+        summary="a deposed leader returns with many uncommitted entries, and is then made the leader again",
+        run=reelect_deposed_leader,
+        fault_types=frozenset({"partition", "delay"}),
+    ),
+    CompoundFault(
+        name="lagging-follower",
+        summary="a follower that has missed updates gets the best chance to replace the leader",
+        run=favor_lagging_follower_in_election,
+        fault_types=frozenset({"partition"}),
+    ),
+    CompoundFault(
+        name="late-connection",
+        summary="one connection of the leader is held back, and delivered when the leader is gone",
+        run=deliver_stale_connection_after_failover,
+        fault_types=frozenset({"partition", "clog", "pause"}),
+    ),
+    CompoundFault(
+        name="swizzle",
+        summary="all links are held back one by one, and released in another order",
+        run=stall_and_release_links_in_random_order,
+        fault_types=frozenset({"partition", "clog"}),
+        needs_leader=False,
+    ),
+)

@@ -1,0 +1,266 @@
+"""Runs the script of a compound fault on processes or containers, in real time."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import closing, suppress
+from functools import partial
+
+from splitbrain.harness.cluster import Edge
+from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.faults.clock_skew import FROZEN_RATE_PPM, apply_to_node_clocks
+from splitbrain.harness.faults.cluster_access_for_faults import FaultContext
+from splitbrain.harness.faults.compound.compound_fault_definition import MIN_NODES, CompoundFault
+from splitbrain.harness.faults.compound.fault_injection_interface import Injection
+from splitbrain.harness.faults.compound.scenario_scripting_api import Script, ScriptAbortedError
+from splitbrain.harness.faults.kill import await_exit_of_killed_nodes, kill_nodes_and_report_step
+from splitbrain.harness.faults.packet_impairment import add_impairment_or_roll_back
+from splitbrain.harness.faults.partition import select_initially_reachable_pairs
+from splitbrain.harness.faults.power_cut import mark_all_data_durable
+from splitbrain.harness.faults.track_inject_and_heal import FaultLifecycle, wait_until_nodes_serve_again
+from splitbrain.harness.net.interface import AddressPair, Impairment
+from splitbrain.harness.nodes.cluster_node import ClusterNode
+from splitbrain.harness.process.faketime import CLOCK_MONOTONIC, CLOCK_REALTIME, ProcessClocks
+from splitbrain.harness.util.errors import HostError
+from splitbrain.harness.util.threads import map_in_threads
+from splitbrain.harness.util.units import SECOND
+
+DISK_FAULT_TYPES = frozenset({"power", "stall", "disk"})
+# A probe on a delayed link may take this much longer than the delay before it counts as lost.
+PROBE_MARGIN_SECONDS = 0.25
+# A script is stopped after this long. The limit is multiplied by `time_scale` for a store that reacts slowly.
+MAX_SCRIPT_SECONDS = 15.0
+
+
+class RealControls:
+    """Implements `ClusterControls` for real nodes. Methods raise `HostError` or `ClusterError` if a fault fails."""
+
+    def __init__(self, lifecycle: FaultLifecycle, ctx: FaultContext) -> None:
+        self.lifecycle, self.ctx = lifecycle, ctx
+        self.has_leader = bool(lifecycle.resolved["leader"])
+        self.time_scale = lifecycle.time_scale
+        self.now_seconds = lifecycle.now_seconds
+        self.failover_seconds = ctx.failover_seconds
+        self.acknowledged_updates = ctx.acknowledged_updates
+        self.is_under_load = ctx.is_under_load
+        self.await_progress = ctx.waiters.wait_for
+        self.leader_term = ctx.admin.fetch_leader_term
+        self.has_killed_nodes = False
+        self._prepared_for_power_cut: set[str] = set()
+
+    def is_serving(self, node: str) -> bool:
+        return self.ctx.nodes[node].is_serving
+
+    def block_links(self, edges: Sequence[Edge]) -> Injection:
+        partitions, pairs = self.ctx.partitions, self._edges_to_node_addresses(edges)
+        partitions.install_partition(pairs)
+        return Injection(
+            "partition", partial(partitions.heal_partition, pairs), partial(self._verify_links_blocked, pairs)
+        )
+
+    def hold_messages(self, edges: Sequence[Edge], window_seconds: float | None) -> Injection:
+        pairs = self._edges_to_node_addresses(edges)
+        impairment = {"held": 1.0}
+        if window_seconds is not None:
+            impairment["window"] = window_seconds
+        try:
+            undo = self._impair_links(pairs, impairment)
+        except HostError:
+            # The TCP proxy cannot delay single packets. A partition works instead, since the proxy buffers the data.
+            return self.block_links(edges)
+        return Injection(
+            "held messages", undo, lambda: self._verify_links_blocked(self.ctx.partitions.filter_unpartitioned(pairs))
+        )
+
+    def hold_connection(self, edge: Edge) -> Injection:
+        undo = self._impair_links(self._edges_to_node_addresses([edge]), {"held_connection": 1.0})
+        # A probe cannot confirm this fault, because only one of the store's own connections is stalled.
+        return Injection("held connection", undo, lambda: None)
+
+    def delay_messages(self, edges: Sequence[Edge], seconds: float) -> Injection:
+        partitions, pairs = self.ctx.partitions, self._edges_to_node_addresses(edges)
+
+        def verify_delay() -> bool | None:
+            probed_pairs = select_initially_reachable_pairs(partitions, partitions.filter_unpartitioned(pairs))[:1]
+            if not probed_pairs:
+                return None
+            latencies_ms = partitions.network.probe_latencies_ms(probed_pairs, seconds + PROBE_MARGIN_SECONDS)
+            if not latencies_ms:
+                return None
+            return min(latencies_ms.values()) >= seconds * 1000
+
+        return Injection("delay", self._impair_links(pairs, {"delay": seconds, "jitter": 0.0}), verify_delay)
+
+    def pause_node(self, node: str) -> Injection:
+        target = self.ctx.nodes[node]
+        paused = [target] if target.pause() else []
+        self.lifecycle.report_step("paused", paused)
+
+        def resume_node() -> None:
+            target.resume()
+            self.lifecycle.report_step("resumed", paused)
+
+        return Injection("pause", resume_node, lambda: target.runtime.is_stopped() if paused else None)
+
+    def kill_nodes(self, nodes: Sequence[str]) -> Injection:
+        killed = self._kill_and_await_exit(nodes)
+        undo = partial(self._restart_nodes, ClusterNode.start, killed)
+        return Injection("kill", undo, partial(self._verify_nodes_dead, killed))
+
+    def prepare_power_cut(self, nodes: Sequence[str]) -> None:
+        self._prepared_for_power_cut.update(nodes)
+        map_in_threads(self.ctx.disks.prepare_power_cut, nodes)
+
+    def cancel_power_cuts(self) -> None:
+        """Undoes `prepare_power_cut`, which slows down every sync of a node until its power is cut."""
+        for node in sorted(self._prepared_for_power_cut):
+            self.ctx.disks.cancel_power_cut(node)
+
+    def cut_power(self, nodes: Sequence[str]) -> Injection:
+        killed = self._kill_and_await_exit(nodes)
+
+        def drop_unsynced_data_and_start(node: ClusterNode) -> None:
+            try:
+                node.call_while_down(partial(self.ctx.disks.cut_power, node.name, 0))
+            finally:
+                node.start()
+
+        undo = partial(self._restart_nodes, drop_unsynced_data_and_start, killed)
+        return Injection("power cut", undo, partial(self._verify_nodes_dead, killed))
+
+    def stop_clock(self, node: str) -> Injection:
+        return self._make_clock_lag(node, CLOCK_MONOTONIC, rate_ppm=FROZEN_RATE_PPM)
+
+    def set_wall_clock_back(self, node: str, seconds: float) -> Injection:
+        return self._make_clock_lag(node, CLOCK_REALTIME, jump_ns=-round(seconds * SECOND))
+
+    def _edges_to_node_addresses(self, edges: Sequence[Edge]) -> list[AddressPair]:
+        """Converts links between named nodes to (source, target) pairs of node addresses."""
+        addresses = self.ctx.partitions.node_addresses
+        return [(addresses[source], addresses[target]) for source, target in edges]
+
+    def _impair_links(self, pairs: Sequence[AddressPair], impairment: Impairment) -> Callable[[], None]:
+        """Adds the impairment, and returns a function that removes it."""
+        network = self.ctx.partitions.network
+        add_impairment_or_roll_back(network, pairs, impairment)
+        return partial(network.remove_impairment, pairs, impairment)
+
+    def _verify_links_blocked(self, pairs: Sequence[AddressPair]) -> bool | None:
+        partitions = self.ctx.partitions
+        reachable = partitions.network.probe_reachability(select_initially_reachable_pairs(partitions, pairs))
+        if not reachable:
+            return None
+        return not any(reachable.values())
+
+    def _kill_and_await_exit(self, names: Sequence[str]) -> list[ClusterNode]:
+        """Kills the nodes and waits until they have exited. Returns the nodes that this fault must restart later."""
+        killed = kill_nodes_and_report_step(self.lifecycle, [self.ctx.nodes[name] for name in names])
+        self.has_killed_nodes |= bool(killed)
+        await_exit_of_killed_nodes(self.ctx, killed)
+        return killed
+
+    def _restart_nodes(self, start_node: Callable[[ClusterNode], None], nodes: Sequence[ClusterNode]) -> None:
+        map_in_threads(start_node, nodes)
+        self.lifecycle.report_step("started", nodes)
+
+    def _verify_nodes_dead(self, killed: Sequence[ClusterNode]) -> bool | None:
+        if not killed:
+            return None
+        have_exited = all(node.runtime.exit_status() is not None for node in killed)
+        return have_exited and not self.ctx.find_kill_survivors(killed)
+
+    def _make_clock_lag(self, name: str, clock_id: int, rate_ppm: int = 0, jump_ns: int = 0) -> Injection:
+        node = self.ctx.nodes[name]
+        apply_to_node_clocks(node, lambda clocks: clocks.skew_clock(clock_id, rate_ppm, jump_ns))
+
+        def verify_clock_is_behind() -> bool | None:
+            offsets_ns = apply_to_node_clocks(node, lambda clocks: clocks.offset_ns(clock_id))
+            if not offsets_ns:
+                return None
+            return min(offsets_ns.values()) < 0
+
+        undo = partial(apply_to_node_clocks, node, ProcessClocks.reset_clocks)
+        return Injection("clock", undo, verify_clock_is_behind)
+
+
+def get_real_cluster_controls(script: Script) -> RealControls:
+    """Returns the script's interface to real nodes, which can also block syncs. Fails for simulated nodes.
+
+    A compound fault that calls this function must define a `simulated_run` for the simulator.
+    """
+    assert isinstance(script.controls, RealControls)
+    return script.controls
+
+
+def track_syncs_if_possible(ctx: FaultContext) -> None:
+    """Starts to track which data the nodes sync, which power cuts require. Does nothing if that is impossible."""
+    if ctx.optional_disks is not None:
+        with suppress(HostError):
+            mark_all_data_durable(ctx)
+
+
+def run_real_compound_fault(compound: CompoundFault, lifecycle: FaultLifecycle, ctx: FaultContext) -> None:
+    """Runs the script and waits for the recovery. The fault ends when that is done, not at its planned time."""
+    controls = RealControls(lifecycle, ctx)
+    if reason := _compound_unsupported_reason(compound, controls):
+        lifecycle.report_phase(FaultPhase.NOT_REACHED, reason=reason)
+        return
+    script = Script(lifecycle.fault, controls, ctx.nodes)
+    lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=compound.summary)
+
+    def undo_remaining_faults() -> None:
+        try:
+            script.undo_all()
+        finally:
+            controls.cancel_power_cuts()
+
+    with lifecycle.heal_on_exit(undo_remaining_faults):
+        ran_to_end = _run_script_in_real_time(compound, script, lifecycle)
+    if not script.verified and not controls.has_killed_nodes:
+        reason = "the cluster did not reach the state that the compound fault needs"
+        lifecycle.report_phase(FaultPhase.NOT_REACHED, reason=reason, steps=script.steps)
+        return
+    # An aborted script is still reported if it has killed nodes, because those kills have affected the cluster.
+    phase = FaultPhase.TOOK_EFFECT if all(script.verified.values()) else FaultPhase.NO_EFFECT
+    lifecycle.report_phase(phase, effective=script.verified, completed=ran_to_end and bool(script.verified))
+    wait_until_nodes_serve_again(lifecycle, list(ctx.nodes.values()), steps=script.steps)
+
+
+def _compound_unsupported_reason(compound: CompoundFault, controls: RealControls) -> str | None:
+    """Returns why this cluster cannot run the compound fault, or None if it can.
+
+    `--faults chaos` never chooses an unsupported fault, but `--faults compound` or a schedule from another machine may
+    contain one.
+    """
+    ctx = controls.ctx
+    if len(ctx.nodes) < MIN_NODES:
+        return f"the compound fault needs {MIN_NODES} nodes"
+    if compound.needs_leader and not controls.has_leader:
+        return "the compound fault needs a leader"
+    if ctx.optional_partitions is None:
+        return ctx.no_network_reason
+    node = next(iter(ctx.nodes.values()))
+    try:
+        if compound.fault_types & DISK_FAULT_TYPES:
+            if ctx.optional_disks is None:
+                return ctx.no_disks_reason
+            ctx.disks.sync_counts(node.name)
+        if "clock" in compound.fault_types:
+            apply_to_node_clocks(node, lambda clocks: clocks.offset_ns(CLOCK_MONOTONIC))
+    except HostError as error:
+        return str(error)
+    return None
+
+
+def _run_script_in_real_time(compound: CompoundFault, script: Script, lifecycle: FaultLifecycle) -> bool:
+    """Runs the script until it ends, aborts, takes too long, or the load is over. Returns whether it ran to its end."""
+    with closing(compound.run(script)) as coroutine, suppress(ScriptAbortedError):
+        while script.elapsed_seconds < MAX_SCRIPT_SECONDS * lifecycle.time_scale:
+            try:
+                sleep_seconds = coroutine.send(None)
+            except StopIteration:
+                return True
+            lifecycle.sleep_ns(round(sleep_seconds * SECOND))
+            if lifecycle.wait_for_heal_request(0) and not script.controls.is_under_load():
+                break
+    return False

@@ -1,0 +1,382 @@
+"""Provides `Script`, with which a compound fault injects simple faults, waits for events, and records its steps.
+
+Waiting methods are coroutines. They yield the number of seconds to sleep, so that a driver can run the script in real
+or in simulated time. Every wait has a timeout. Faults that are still active when the script ends are undone.
+"""
+
+from __future__ import annotations
+
+import statistics
+import types
+from collections.abc import Callable, Collection, Generator, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass
+from functools import partial
+from itertools import combinations
+from random import Random
+
+from splitbrain.harness.cluster import Edge, Fault
+from splitbrain.harness.faults.compound.fault_injection_interface import ClusterControls, Injection
+from splitbrain.harness.faults.targets import list_links_to_or_from_nodes
+from splitbrain.harness.util.text import join_with_and
+
+POLL_SECONDS = 0.002
+# A long wait is split into steps of at most this length, so that the script stops promptly when the run ends.
+LONGEST_BLOCK_SECONDS = 0.1
+# The leader is polled less often than other conditions, because each poll is a request to the store.
+LEADER_POLL_SECONDS = 0.02
+FEW_UPDATES = 5
+MAX_STABILITY_CHECKS = 3
+
+# The following durations are multiplied by `time_scale`, which is above 1 for a store that reacts slowly.
+ELECTION_TIMEOUT_SECONDS = 5.0
+UPDATE_TIMEOUT_SECONDS = 3.0
+START_TIMEOUT_SECONDS = 10.0
+# A failover is assumed to take this long until the run has observed one.
+ASSUMED_FAILOVER_SECONDS = 0.8
+
+# These delays are fractions of the time that a leader failover takes, usually two or three election timeouts.
+SLOW_LINK_SHARE = 0.04
+DELAY_STEP_SHARE = 0.12
+
+
+class ScriptAbortedError(Exception):
+    """The cluster did not reach the state that a script needs. This is no violation, and the script just ends early."""
+
+
+class NoLeaderError(ScriptAbortedError):
+    """No leader appeared in time."""
+
+
+@dataclass(eq=False)
+class ActiveInjection:
+    """A simple fault that a script has injected. Pass it to `Script.undo` to undo it before the script ends."""
+
+    injection: Injection
+    undo_step: str
+    # These nodes are paused or down during the fault, so the script skips them when it looks for the leader.
+    silenced_nodes: Sequence[str]
+    isolated_nodes: Sequence[str] = ()
+
+
+def parse_script_step(line: str) -> tuple[float, str]:
+    """Splits an entry of `Script.steps` into the seconds since the start of the script, and the text."""
+    seconds, _, step = line.partition(" s: ")
+    return float(seconds), step
+
+
+@types.coroutine
+def _yield_to_driver(seconds: float) -> Generator[float, None, None]:
+    yield seconds
+
+
+class Script:
+    """One execution of a compound fault. All of its random choices follow from the parameters of the fault."""
+
+    def __init__(self, fault: Fault, controls: ClusterControls, node_ids: Collection[str]) -> None:
+        self.controls = controls
+        self.rng = Random(fault.parameters.get("seed", 0))  # noqa: S311 - not used for security
+        self.nodes = [node for node in dict.fromkeys([*fault.parameters["order"], *node_ids]) if node in node_ids]
+        self.steps: list[str] = []
+        # Each key is a mechanism, such as "held messages". Its value is True once a check has seen it work.
+        self.verified: dict[str, bool] = {}
+        self._active_injections: list[ActiveInjection] = []
+        # `_claims` holds each (node, term) pair for which the node has reported that it is the leader.
+        self._claims: set[tuple[str, int]] = set()
+        self._obsolete_claims: set[tuple[str, int]] = set()
+        self._start_seconds = controls.now_seconds()
+
+    @property
+    def elapsed_seconds(self) -> float:
+        return self.controls.now_seconds() - self._start_seconds
+
+    @property
+    def took_effect(self) -> bool:
+        return bool(self.verified) and all(self.verified.values())
+
+    @property
+    def failover_seconds(self) -> float:
+        """Returns how long the store usually takes to replace its leader. Scripts derive their durations from this."""
+        return statistics.median(
+            self.controls.failover_seconds or [ASSUMED_FAILOVER_SECONDS * self.controls.time_scale]
+        )
+
+    @property
+    def election_timeout_seconds(self) -> float:
+        """Returns how long the script waits for a leader before it gives up."""
+        return max(ELECTION_TIMEOUT_SECONDS * self.controls.time_scale, 3 * self.failover_seconds)
+
+    def record_step(self, step: str) -> None:
+        self.steps.append(f"+{self.elapsed_seconds:.2f} s: {step}")
+
+    def other_nodes(self, *excluded: str) -> list[str]:
+        """Returns all nodes except the excluded ones, in the random order that was chosen for this fault."""
+        return [node for node in self.nodes if node not in excluded]
+
+    def largest_minority(self, *excluded: str) -> list[str]:
+        """Returns as many nodes as can fail without breaking the quorum, for example 2 of 5. Skips `excluded`.
+
+        While these nodes are away, a majority needs every remaining node.
+        """
+        return self.other_nodes(*excluded)[: (len(self.nodes) - 1) // 2]
+
+    def edges_from(self, node: str) -> list[Edge]:
+        return [(node, other) for other in self.other_nodes(node)]
+
+    def edges_to(self, node: str) -> list[Edge]:
+        return [(other, node) for other in self.other_nodes(node)]
+
+    def all_edges(self) -> list[Edge]:
+        return list_links_to_or_from_nodes(self.nodes, self.nodes)
+
+    async def sleep(self, seconds: float) -> None:
+        await _yield_to_driver(seconds)
+
+    async def wait_until(
+        self, condition: Callable[[], object], timeout_seconds: float, poll_seconds: float = POLL_SECONDS
+    ) -> bool:
+        """Polls until the condition holds, and returns whether it does. The timeout is not scaled."""
+        deadline = self.controls.now_seconds() + timeout_seconds
+        while not condition():
+            if self.controls.now_seconds() >= deadline:
+                return False
+            await self.sleep(poll_seconds)
+        return True
+
+    async def _wait_for_progress(self, condition: Callable[[], bool], timeout_seconds: float) -> bool:
+        """Waits for a condition on acknowledged updates or serving nodes, and returns whether it holds."""
+        controls = self.controls
+        deadline = controls.now_seconds() + timeout_seconds
+
+        def has_progressed() -> bool:
+            return controls.await_progress(condition, min(LONGEST_BLOCK_SECONDS, deadline - controls.now_seconds()))
+
+        return await self.wait_until(has_progressed, timeout_seconds)
+
+    async def wait_for_updates(self, count: int = FEW_UPDATES, timeout_seconds: float | None = None) -> bool:
+        """Waits until the store has acknowledged `count` more updates, and returns whether it did so in time."""
+        controls = self.controls
+        if timeout_seconds is None:
+            timeout_seconds = max(UPDATE_TIMEOUT_SECONDS * controls.time_scale, 2 * self.failover_seconds)
+        required_total = controls.acknowledged_updates() + count
+        await self._wait_for_progress(
+            lambda: controls.acknowledged_updates() >= required_total or not controls.is_under_load(), timeout_seconds
+        )
+        return controls.acknowledged_updates() >= required_total
+
+    async def wait_until_serving(self, nodes: Sequence[str]) -> bool:
+        timeout_seconds = START_TIMEOUT_SECONDS * self.controls.time_scale
+        return await self._wait_for_progress(lambda: all(map(self.controls.is_serving, nodes)), timeout_seconds)
+
+    def current_leader(self, among: Sequence[str] | None = None) -> str | None:
+        """Asks the nodes once, and returns the one that claims to lead in the highest term."""
+        silenced = {node for active in self._active_injections for node in active.silenced_nodes}
+        responsive_nodes = [
+            node for node in among or self.nodes if node not in silenced and self.controls.is_serving(node)
+        ]
+        terms = {node: self.controls.leader_term(node) for node in responsive_nodes}
+        claimants = [
+            node for node in responsive_nodes if terms[node] and (node, terms[node]) not in self._obsolete_claims
+        ]
+        # Term 1 is not recorded, because a store that has no terms reports term 1 for every leader.
+        self._claims.update((node, terms[node]) for node in claimants if terms[node] > 1)
+        return max(claimants, key=terms.__getitem__, default=None)
+
+    async def wait_for_leader(self, among: Sequence[str] | None = None) -> str:
+        """Returns the leader as soon as one of these nodes claims to be it. Raises `NoLeaderError`.
+
+        In a store without leaders, returns the first of the nodes once an update has been acknowledged.
+        """
+        if not self.controls.has_leader:
+            await self.wait_for_updates(1)
+            return (among or self.nodes)[0]
+        timeout_seconds = self.election_timeout_seconds
+        deadline = self.controls.now_seconds() + timeout_seconds
+        while (leader := self.current_leader(among)) is None:
+            if self.controls.now_seconds() >= deadline:
+                self.record_step(f"no leader appeared within {timeout_seconds:.3g} s")
+                raise NoLeaderError
+            await self.sleep(LEADER_POLL_SECONDS)
+        self.record_step(f"{leader} leads")
+        return leader
+
+    async def wait_for_stable_leader(self) -> str:
+        """Returns a leader that has kept its role for some updates. Raises `NoLeaderError`.
+
+        A node that returns from an earlier fault often causes one more election, which would disrupt the script.
+        """
+        leader = await self.wait_for_leader()
+        for _ in range(MAX_STABILITY_CHECKS):
+            await self.wait_for_updates()
+            if not self.controls.has_leader or self.current_leader() == leader:
+                break
+            leader = await self.wait_for_leader()
+        return leader
+
+    async def wait_for_successor(self, *absent: str) -> str:
+        """Waits for a leader among the other nodes, right after a fault on the last leader. Raises `NoLeaderError`."""
+        # Leaders that were seen before are ignored, because a deposed leader may return and still claim to lead.
+        self._obsolete_claims |= self._claims
+        start_seconds = self.controls.now_seconds()
+        successor = await self.wait_for_leader(self.other_nodes(*absent))
+        if self.controls.has_leader:
+            self.controls.failover_seconds.append(self.controls.now_seconds() - start_seconds)
+        return successor
+
+    def track_injection(
+        self, injection: Injection, step: str, undo_step: str, silenced_nodes: Sequence[str] = ()
+    ) -> ActiveInjection:
+        """Records a fault that has just been injected, and makes sure that it is undone."""
+        active = ActiveInjection(injection, undo_step, silenced_nodes)
+        self._active_injections.append(active)
+        self.record_step(step)
+        return active
+
+    def undo(self, *injections: ActiveInjection) -> None:
+        """Undoes the given faults, after checking that they took effect. Skips faults that were already undone."""
+        for active in injections:
+            if active not in self._active_injections:
+                continue
+            self._active_injections.remove(active)
+            try:
+                self._verify_injection(active.injection)
+            finally:
+                active.injection.undo()
+            self.record_step(active.undo_step)
+
+    def undo_all(self) -> None:
+        """Undoes all faults, the latest first, even if undoing one of them fails."""
+        with ExitStack() as stack:
+            for active in self._active_injections:
+                stack.callback(partial(self.undo, active))
+
+    def _verify_injection(self, injection: Injection) -> None:
+        """Checks whether a fault has taken effect.
+
+        Checks take time, so the check is skipped if the same mechanism has already worked in this script.
+        """
+        if not self.verified.get(injection.mechanism) and (is_effective := injection.verify()) is not None:
+            self.verified[injection.mechanism] = is_effective
+
+    def isolate(self, *nodes: str) -> ActiveInjection:
+        """Cuts each of the nodes off from all other nodes.
+
+        Messages are held back instead of dropped. TCP would deliver them afterwards as well, but only after a backoff
+        that can last as long as the isolation did.
+        """
+        injection = self.controls.hold_messages(list_links_to_or_from_nodes(nodes, self.nodes), None)
+        active = self.track_injection(
+            injection, f"isolated {join_with_and(nodes)}", f"reconnected {join_with_and(nodes)}"
+        )
+        active.isolated_nodes = nodes
+        return active
+
+    def block_outgoing(self, node: str) -> ActiveInjection:
+        injection = self.controls.block_links(self.edges_from(node))
+        return self.track_injection(injection, f"cut the links from {node}", f"restored the links from {node}")
+
+    def block_incoming(self, node: str) -> ActiveInjection:
+        injection = self.controls.block_links(self.edges_to(node))
+        return self.track_injection(injection, f"cut the links to {node}", f"restored the links to {node}")
+
+    def block_link_between(self, first: str, second: str) -> ActiveInjection:
+        injection = self.controls.block_links([(first, second), (second, first)])
+        link = f"the link between {first} and {second}"
+        return self.track_injection(injection, f"cut {link}", f"restored {link}")
+
+    def hold_messages(self, edges: Sequence[Edge], window_seconds: float | None = None) -> ActiveInjection:
+        messages = f"messages {self._describe_edges(edges)}"
+        injection = self.controls.hold_messages(edges, window_seconds)
+        return self.track_injection(injection, f"held back {messages}", f"delivered the held {messages}")
+
+    def hold_connection(self, source: str, target: str) -> ActiveInjection:
+        connection = f"connection from {source} to {target}"
+        injection = self.controls.hold_connection((source, target))
+        return self.track_injection(injection, f"held back one {connection}", f"delivered the held {connection}")
+
+    def delay_messages(self, edges: Sequence[Edge], seconds: float) -> ActiveInjection:
+        messages, duration = f"messages {self._describe_edges(edges)}", f"{seconds * 1000:.0f} ms"
+        injection = self.controls.delay_messages(edges, seconds)
+        return self.track_injection(injection, f"delayed {messages} by {duration}", f"ended the delay of {messages}")
+
+    def slow_down_links(self) -> ActiveInjection:
+        """Delays each round trip between nodes by about one heartbeat interval.
+
+        A longer delay would cause many split votes.
+        """
+        seconds = SLOW_LINK_SHARE * self.failover_seconds
+        injection = self.controls.delay_messages(list(combinations(self.nodes, 2)), seconds)
+        return self.track_injection(
+            injection, f"slowed all round trips by {seconds * 1000:.0f} ms", "ended the slowdown"
+        )
+
+    async def delay_responses(self, leader: str, step_count: int) -> ActiveInjection:
+        """Delays the messages to the leader more and more, in steps that are too small to make the leader step down."""
+        step_seconds = DELAY_STEP_SHARE * self.failover_seconds
+        undos = ExitStack()
+        # The delay is not verified, because a probe would take as long as the delay itself.
+        active = self.track_injection(
+            Injection("growing delay", undos.close, lambda: None),
+            f"began to delay messages to {leader}, by up to {step_count * step_seconds * 1000:.0f} ms",
+            f"ended the delay of messages to {leader}",
+        )
+        for _ in range(step_count):
+            undos.callback(self.controls.delay_messages(self.edges_to(leader), step_seconds).undo)
+            await self.sleep(step_seconds / 2)
+        return active
+
+    def pause(self, node: str) -> ActiveInjection:
+        return self.track_injection(self.controls.pause_node(node), f"paused {node}", f"resumed {node}", [node])
+
+    def kill(self, *nodes: str) -> ActiveInjection:
+        return self.track_injection(
+            self.controls.kill_nodes(nodes), f"killed {join_with_and(nodes)}", f"started {join_with_and(nodes)}", nodes
+        )
+
+    def cut_power(self, *nodes: str) -> ActiveInjection:
+        """Cuts the nodes' power. Their latest writes may survive unless `controls.prepare_power_cut` came first."""
+        injection = self.controls.cut_power(nodes)
+        return self.track_injection(
+            injection, f"cut the power of {join_with_and(nodes)}", f"started {join_with_and(nodes)}", nodes
+        )
+
+    def stop_clock(self, node: str) -> ActiveInjection:
+        injection = self.controls.stop_clock(node)
+        return self.track_injection(
+            injection, f"stopped the monotonic clock of {node}", f"corrected the clock of {node}"
+        )
+
+    def set_wall_clock_back(self, node: str, seconds: float) -> ActiveInjection:
+        injection = self.controls.set_wall_clock_back(node, seconds)
+        step = f"set the wall clock of {node} back by {seconds:g} s"
+        return self.track_injection(injection, step, f"corrected the clock of {node}")
+
+    def _describe_edges(self, edges: Sequence[Edge]) -> str:
+        if set(edges) == set(self.all_edges()):
+            return "between all nodes"
+        sources, targets = (join_with_and(sorted(set(ends))) for ends in zip(*edges, strict=True))
+        return f"from {sources} to {targets}"
+
+    async def promote(self, node: str) -> bool:
+        """Makes the node the leader, because in many stores clients see only the leader's state.
+
+        A minority, which includes the nodes that are isolated already, misses some updates that the node acknowledges.
+        Then that minority returns, and other nodes that have the updates are isolated instead, until the script ends or
+        calls `undo_all`. Returns whether the node leads. Raises `NoLeaderError`.
+        """
+        isolated = self._list_isolated_nodes()
+        leader = await self.wait_for_leader(self.other_nodes(*isolated))
+        if leader == node:
+            return True
+        minority_size = (len(self.nodes) - 1) // 2
+        if missing := self.other_nodes(leader, node, *isolated)[: max(0, minority_size - len(isolated))]:
+            self.isolate(*missing)
+        await self.wait_for_updates()
+        isolations = [active for active in self._active_injections if active.isolated_nodes]
+        rivals = [leader, *self.other_nodes(leader, node, *self._list_isolated_nodes())][:minority_size]
+        self.isolate(*rivals)
+        self.undo(*isolations)
+        return await self.wait_for_successor(*rivals) == node
+
+    def _list_isolated_nodes(self) -> list[str]:
+        return sorted({node for active in self._active_injections for node in active.isolated_nodes})

@@ -1,0 +1,110 @@
+"""Defines compound faults that keep a replaced leader believing that it still leads, while clients read from it."""
+
+from __future__ import annotations
+
+from splitbrain.harness.faults.compound.compound_fault_definition import CompoundFault
+from splitbrain.harness.faults.compound.scenario_scripting_api import FEW_UPDATES, ActiveInjection, Script
+
+# The new leader commits this many updates, which changes most keys and so makes the old leader's data stale.
+OVERWRITING_UPDATES = 15
+ROLLBACK_SECONDS = 60.0
+# Responses to the leader are delayed more and more, in this many steps, until the delay exceeds the failover time.
+DELAY_STEP_COUNT = 14
+
+# These durations are fractions of the time that a leader failover takes, usually two or three election timeouts.
+HELD_RESPONSES_SHARE = 0.1
+# Clients get this long to receive stale reads from the old leader.
+READING_SHARE = 0.3
+
+
+async def delay_responses_past_failover(script: Script) -> None:
+    """Exposes leaders that start a lease when a response arrives, instead of when its request was sent."""
+    leader = await script.wait_for_stable_leader()
+    await script.delay_responses(leader, DELAY_STEP_COUNT)
+    script.block_outgoing(leader)
+    await script.wait_for_successor(leader)
+    await _await_overwrites_and_stale_reads(script)
+
+
+async def pause_leader_past_failover(script: Script) -> None:
+    """Exposes leaders that serve waiting reads before they check their role, and followers that obey two leaders."""
+    leader = await script.wait_for_stable_leader()
+    responses = await _hold_responses_to_leader(script, leader)
+    pause = script.pause(leader)
+    successor = await script.wait_for_successor(leader)
+    await _await_overwrites_and_stale_reads(script)
+    script.block_link_between(leader, successor)
+    script.undo(responses, pause)
+    await script.wait_for_updates(2 * FEW_UPDATES)
+
+
+async def stop_leader_clock_past_failover(script: Script) -> None:
+    """Exposes reads that no majority has confirmed, or that responses to earlier requests have confirmed."""
+    leader = await script.wait_for_stable_leader()
+    responses = await _hold_responses_to_leader(script, leader)
+    script.stop_clock(leader)
+    script.block_outgoing(leader)
+    await script.wait_for_successor(leader)
+    await _await_overwrites_and_stale_reads(script)
+    script.undo(responses)
+    await script.wait_for_updates()
+
+
+async def roll_back_leader_wall_clock(script: Script) -> None:
+    """Exposes leases that are measured by the wall clock."""
+    leader = await script.wait_for_stable_leader()
+    script.set_wall_clock_back(leader, ROLLBACK_SECONDS)
+    script.isolate(leader)
+    await script.wait_for_successor(leader)
+    await _await_overwrites_and_stale_reads(script)
+
+
+async def _hold_responses_to_leader(script: Script, leader: str) -> ActiveInjection:
+    """Holds back the followers' responses for a short window, so that they can confirm the leader much later.
+
+    Messages from after the window, which would tell the leader about its successor, are dropped.
+    """
+    window_seconds = HELD_RESPONSES_SHARE * script.failover_seconds
+    responses = script.hold_messages(script.edges_to(leader), window_seconds)
+    await script.sleep(window_seconds)
+    return responses
+
+
+async def _await_overwrites_and_stale_reads(script: Script) -> None:
+    """Waits until the successor has changed the data, and clients have sent new reads to the old leader."""
+    await script.wait_for_updates(OVERWRITING_UPDATES)
+    await script.sleep(READING_SHARE * script.failover_seconds)
+
+
+MOVES = (
+    CompoundFault(
+        name="late-responses",
+        summary="the leader still receives delayed responses when it has been replaced",
+        run=delay_responses_past_failover,
+        fault_types=frozenset({"partition", "delay"}),
+    ),
+    CompoundFault(
+        name="paused-leader",
+        summary="a paused leader is replaced, and wakes up to old responses and waiting clients",
+        run=pause_leader_past_failover,
+        fault_types=frozenset({"partition", "clog", "pause"}),
+    ),
+    CompoundFault(
+        name="stopped-clock",
+        summary="the leader's clock stops, the leader is replaced, and then it receives old responses",
+        run=stop_leader_clock_past_failover,
+        fault_types=frozenset({"partition", "clog", "clock"}),
+        opt_in=True,
+        caveat="A store whose leases assume a bounded clock drift need not survive this.",
+    ),
+    CompoundFault(
+        name="clock-rollback",
+        summary="the leader's wall clock is set back, and the leader is replaced",
+        run=roll_back_leader_wall_clock,
+        fault_types=frozenset({"partition", "clock"}),
+        caveat=(
+            "A store that requires synchronized wall clocks need not survive this;"
+            " `--faults chaos,-clock` leaves out wrong clocks."
+        ),
+    ),
+)

@@ -1,0 +1,239 @@
+"""Tracks one fault on real nodes through its phases: installed, took effect, healed, and recovery confirmed.
+
+The fault types use `FaultLifecycle` to report these phases, to poll for evidence, and to make sure that a fault is
+healed even if one of its steps fails.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, TypeVar
+
+from splitbrain.harness.cluster import ClusterError, Fault
+from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.nodes.cluster_node import ClusterNode
+from splitbrain.harness.util.units import SECOND
+
+POLL_INTERVAL_SECONDS = 0.05
+# A restarted node needs about a second to recover, but up to ten seconds on a busy machine.
+RECOVERY_TIMEOUT_SECONDS = 18.0
+# A fault that has had no effect by its planned end stays active for up to this much longer.
+# A fault may need this extra time if other faults have kept its target nodes down.
+EFFECT_GRACE_SECONDS = 10.0
+
+ALL_TARGETS_DOWN = "all of its nodes were down until its end"
+NO_FSYNC_CALLED = "the store called no fsync meanwhile; writes to files opened with O_DSYNC cannot be held back"
+
+Evidence = dict[str, Any]
+"""The observations that accompany a phase in `faults.jsonl`. Each fault type chooses its own keys."""
+
+EvidenceProbe = Callable[[], Evidence | None]
+"""Inspects the cluster once, and returns None if there is no evidence yet."""
+
+FaultProgressCallback = Callable[[str, FaultPhase, dict[str, Any], Evidence], None]
+"""Receives a fault's id, its new phase, its resolved targets, and the evidence. Any thread may call it."""
+
+Result = TypeVar("Result")
+
+
+class FaultAbandonedError(Exception):
+    """The cluster is shutting down, so the fault must stop at once, without healing or reporting anything."""
+
+
+class TargetsDownError(ClusterError):
+    """A fault could not be injected, because all of its target nodes stayed down."""
+
+    def __init__(self) -> None:
+        super().__init__(ALL_TARGETS_DOWN)
+
+
+class FaultLifecycle:
+    """The state of one running fault. Methods that wait raise `FaultAbandonedError` if the cluster shuts down."""
+
+    def __init__(
+        self, fault: Fault, on_progress: FaultProgressCallback, *, leader: str, time_scale: float = 1.0
+    ) -> None:
+        self.fault = fault
+        self.time_scale = time_scale
+        # `resolved` says which nodes a target such as `leader` turned out to be. Every progress report includes it.
+        self.resolved: dict[str, Any] = {"leader": leader}
+        self._heal_requested = threading.Event()
+        self._is_abandoned = False
+        self._on_progress = on_progress
+        self._phase_on_error = FaultPhase.FAILED
+
+    def request_heal(self, *, abandon: bool = False) -> None:
+        """Asks the fault to heal. With `abandon`, the fault stops without healing."""
+        self._is_abandoned = abandon
+        self._heal_requested.set()
+
+    @property
+    def is_heal_requested(self) -> bool:
+        return self._heal_requested.is_set()
+
+    def report_phase(self, phase: FaultPhase, **evidence: Any) -> None:
+        self._on_progress(self.fault.id, phase, self.resolved, evidence)
+
+    def report_step(self, action: str, nodes: Sequence[ClusterNode]) -> None:
+        """Reports that a script has killed, started, paused or resumed nodes. The timeline shows their outages."""
+        if nodes:
+            self.report_phase(FaultPhase.STEP, action=action, nodes=[node.name for node in nodes])
+
+    def wait_for_heal_request(self, timeout_seconds: float | None = None) -> bool:
+        """Waits until the fault is asked to heal or the timeout expires, and returns whether it was asked."""
+        if timeout_seconds == 0:
+            # `Event.wait(0)` is slow, and this check runs hundreds of times a second, so `is_set` is used instead.
+            is_requested = self._heal_requested.is_set()
+        else:
+            is_requested = self._heal_requested.wait(timeout_seconds)
+        if self._is_abandoned:
+            raise FaultAbandonedError
+        return is_requested
+
+    def raise_if_abandoned(self) -> None:
+        self.wait_for_heal_request(0)
+
+    def poll_for_result(
+        self, attempt: Callable[[], Result | None], grace_seconds: float | None = None
+    ) -> Result | None:
+        """Calls `attempt` until it returns something other than None, and returns that result.
+
+        Returns None if there is still no result `grace_seconds` after the fault was asked to heal. The grace period,
+        `EFFECT_GRACE_SECONDS` by default, is needed because another fault may be keeping the target nodes down.
+        """
+        if grace_seconds is None:
+            grace_seconds = EFFECT_GRACE_SECONDS
+        deadline: float | None = None
+        while (result := attempt()) is None:
+            if self.wait_for_heal_request(POLL_INTERVAL_SECONDS):
+                if deadline is None:
+                    deadline = time.monotonic() + grace_seconds
+                if time.monotonic() >= deadline:
+                    return None
+                time.sleep(POLL_INTERVAL_SECONDS)
+        return result
+
+    def poll_until(self, condition: Callable[[], bool], grace_seconds: float | None = None) -> bool:
+        """Polls until `condition` holds. Returns False if the fault and its grace period end first."""
+        return self.poll_for_result(lambda: condition() or None, grace_seconds) is not None
+
+    def await_effect(self, probe: EvidenceProbe, grace_seconds: float | None = None, **evidence_if_none: str) -> bool:
+        """Polls `probe` for evidence that the fault took effect, reports the result, and returns whether it did."""
+        evidence = self.poll_for_result(probe, grace_seconds)
+        if evidence is None:
+            self.report_phase(FaultPhase.NO_EFFECT, **evidence_if_none)
+            return False
+        self.report_phase(FaultPhase.TOOK_EFFECT, **evidence)
+        return True
+
+    def await_effect_and_heal_request(
+        self, probe: EvidenceProbe, grace_seconds: float | None = None, **evidence_if_none: str
+    ) -> None:
+        """Waits until the fault takes effect, and then keeps the fault active until it is asked to heal."""
+        if self.await_effect(probe, grace_seconds, **evidence_if_none):
+            self.wait_for_heal_request()
+
+    @staticmethod
+    def now_seconds() -> float:
+        return time.monotonic()
+
+    @staticmethod
+    def sleep_ns(duration_ns: int) -> None:
+        time.sleep(duration_ns / SECOND)
+
+    @staticmethod
+    def measure_duration_ms(function: Callable[[], object]) -> float:
+        """Calls the function, and returns how long it took."""
+        start_seconds = time.monotonic()
+        function()
+        return round((time.monotonic() - start_seconds) * 1000, 3)
+
+    @contextlib.contextmanager
+    def heal_on_exit(self, heal: Callable[[], object]) -> Iterator[None]:
+        """Calls `heal` when the `with` block ends, even after an error, unless the cluster is shutting down."""
+        try:
+            yield
+        except FaultAbandonedError:
+            raise
+        except BaseException as error:
+            self._phase_on_error = FaultPhase.HEAL_FAILED
+            try:
+                heal()
+            except Exception as heal_error:
+                heal_error.add_note(f"the fault was being healed because of: {error}")
+                raise
+            self._phase_on_error = FaultPhase.FAILED
+            raise
+        self._phase_on_error = FaultPhase.HEAL_FAILED
+        heal()
+        self._phase_on_error = FaultPhase.HEAL_UNCONFIRMED
+
+    def run_and_report_errors(
+        self,
+        run_fault: Callable[[], None],
+        infrastructure_errors: tuple[type[Exception], ...],
+        format_error: Callable[[Exception], str],
+        on_internal_error: Callable[[BaseException], None],
+    ) -> None:
+        """Runs the fault. If an infrastructure error occurs, reports it as the final state of the fault.
+
+        Any other exception is a bug in Splitbrain, and is passed to `on_internal_error`.
+        """
+        try:
+            run_fault()
+        except FaultAbandonedError:
+            return
+        except infrastructure_errors as error:
+            evidence: Evidence = {"reason": "; ".join([format_error(error), *getattr(error, "__notes__", ())])}
+            if isinstance(error, TargetsDownError):
+                evidence["targets_down"] = True
+            self.report_phase(self._phase_on_error, **evidence)
+        except BaseException as error:  # noqa: BLE001 - the main loop raises the error again in its own thread
+            on_internal_error(error)
+
+    def await_recovery(
+        self,
+        probe: EvidenceProbe,
+        describe_timeout: Callable[[], Evidence] = dict,
+        fallback_probe: EvidenceProbe = lambda: None,
+        **heal_evidence: Any,
+    ) -> None:
+        """Reports that the fault has ended, and polls `probe` until it shows that the cluster has recovered.
+
+        When the timeout expires, `fallback_probe` may accept weaker evidence. If it does not, the heal is reported as
+        unconfirmed, with the details that `describe_timeout` returns.
+        """
+        self.report_phase(FaultPhase.HEALED, **heal_evidence)
+        timeout_seconds = RECOVERY_TIMEOUT_SECONDS * self.time_scale
+        deadline = time.monotonic() + timeout_seconds
+        while (evidence := probe()) is None:
+            if time.monotonic() > deadline:
+                if (evidence := fallback_probe()) is not None:
+                    break
+                self.report_phase(FaultPhase.HEAL_UNCONFIRMED, waited_seconds=timeout_seconds, **describe_timeout())
+                return
+            time.sleep(POLL_INTERVAL_SECONDS)
+            self.raise_if_abandoned()
+        self.report_phase(FaultPhase.HEAL_CONFIRMED, **evidence)
+
+
+def wait_until_nodes_serve_again(lifecycle: FaultLifecycle, nodes: Sequence[ClusterNode], **heal_evidence: Any) -> None:
+    """Reports that the fault was healed, and waits until each of the nodes has accepted connections again.
+
+    The nodes need not be up at the same time, because the next fault may already have taken one of them down.
+    """
+    recovered: set[str] = set()
+
+    def probe_all_recovered() -> Evidence | None:
+        recovered.update(node.name for node in nodes if node.is_serving)
+        if len(recovered) != len(nodes):
+            return None
+        return {"answering": sorted(recovered)}
+
+    def describe_unrecovered_nodes() -> Evidence:
+        return {"silent": [node.name for node in nodes if node.name not in recovered]}
+
+    lifecycle.await_recovery(probe_all_recovered, describe_unrecovered_nodes, **heal_evidence)

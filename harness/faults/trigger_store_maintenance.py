@@ -1,0 +1,116 @@
+"""Runs the maintenance actions that the adapter declares, such as a compaction, while the clients work.
+
+A fault calls every action once, in an order that the parameter `shuffle` decides, or only the action that the
+parameter `action` names. Its kind says on which nodes: the `leader`, one `follower`, or `all` at the same time.
+
+The only maintenance of the built-in store is a snapshot, so simulated nodes take one.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from random import Random
+
+from splitbrain.harness.adapters.cluster_operator import MAINTENANCE_TIMEOUT_SECONDS
+from splitbrain.harness.cluster import ClusterError, Fault
+from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
+from splitbrain.harness.faults.fault_type import (
+    FaultTimeRanges,
+    FaultType,
+    RealImplementation,
+    SampledFault,
+    SchedulePolicy,
+)
+from splitbrain.harness.faults.force_snapshot import SNAPSHOT
+from splitbrain.harness.faults.format_fault_descriptions import format_nodes
+from splitbrain.harness.faults.track_inject_and_heal import FaultLifecycle, wait_until_nodes_serve_again
+from splitbrain.harness.util.threads import map_in_threads
+
+TARGET_BY_KIND = {"leader": "leader", "follower": "followers", "all": "all"}
+NO_MAINTENANCE_ACTIONS = "the adapter declares no `maintenance` actions"
+NO_ACTION_APPLIES = "every action returned False, because it does not apply to these nodes"
+# After an action, which may have forced an election, the fault waits this long for an update to be acknowledged.
+UPDATE_TIMEOUT_SECONDS = 2.0
+MAX_SHUFFLE_SEED = 2**31
+
+
+def _maintenance_unsupported_reason(ctx: FaultContext) -> str | None:
+    return None if ctx.admin.maintenance_actions else NO_MAINTENANCE_ACTIONS
+
+
+def _run_real_maintenance(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
+    """Calls the actions one after the other. The fault ends when they are done, not at its planned time."""
+    admin = ctx.admin
+    actions = _select_maintenance_actions(lifecycle.fault, admin.maintenance_actions)
+    nodes = list(targets.nodes)
+    if lifecycle.fault.kind == "follower":
+        nodes = nodes[:1]
+    lifecycle.resolved["nodes"] = nodes
+    lifecycle.report_phase(FaultPhase.INSTALLED, mechanism="the adapter's maintenance actions", actions=actions)
+    updates_before = ctx.acknowledged_updates()
+    timeout_seconds = MAINTENANCE_TIMEOUT_SECONDS * lifecycle.time_scale
+    completed: dict[str, list[str]] = {}
+    for action in actions:
+        results = map_in_threads(partial(admin.run_maintenance_action, action=action, seconds=timeout_seconds), nodes)
+        if any(results):
+            completed[action] = [node for node, is_done in zip(nodes, results, strict=True) if is_done]
+            _await_next_update(lifecycle, ctx)
+    errors = admin.recent_errors(actions)
+    if completed:
+        updates = ctx.acknowledged_updates() - updates_before
+        lifecycle.report_phase(FaultPhase.TOOK_EFFECT, completed=completed, updates_meanwhile=updates, errors=errors)
+    elif errors:
+        lifecycle.report_phase(FaultPhase.NO_EFFECT, reason="; ".join(errors))
+    else:
+        lifecycle.report_phase(FaultPhase.NOT_REACHED, reason=NO_ACTION_APPLIES)
+        return
+    wait_until_nodes_serve_again(lifecycle, [ctx.nodes[node] for node in nodes])
+
+
+def _select_maintenance_actions(fault: Fault, declared: tuple[str, ...]) -> list[str]:
+    """Returns the fault's actions in order. Raises `ClusterError` if it names one that the adapter lacks."""
+    if "action" in fault.parameters:
+        action = fault.parameters["action"]
+        if action not in declared:
+            raise ClusterError(f"the adapter has no maintenance action {action!r}; it has {', '.join(declared)}")
+        return [action]
+    actions = list(declared)
+    Random(str(fault.parameters.get("shuffle"))).shuffle(actions)  # noqa: S311 - not used for security
+    return actions
+
+
+def _await_next_update(lifecycle: FaultLifecycle, ctx: FaultContext) -> None:
+    """Waits briefly until the store acknowledges another update, so that the next maintenance action has new data."""
+    updates_before = ctx.acknowledged_updates()
+    grace_seconds = UPDATE_TIMEOUT_SECONDS * lifecycle.time_scale
+    lifecycle.poll_until(lambda: ctx.acknowledged_updates() > updates_before, grace_seconds)
+
+
+def _sample_maintenance_variant(kind: str, rng: Random, _number: int) -> SampledFault:
+    return SampledFault(kind, (TARGET_BY_KIND[kind],), {"shuffle": rng.randrange(MAX_SHUFFLE_SEED)})
+
+
+MAINTENANCE = FaultType(
+    name="maintenance",
+    description="the adapter's maintenance actions, such as a compaction, run under load",
+    sequential=True,
+    exclusive=True,
+    real=RealImplementation(
+        _run_real_maintenance,
+        unsupported_reason=_maintenance_unsupported_reason,
+        can_target=lambda node: node.is_serving,
+        external_methods=frozenset(),
+    ),
+    simulated=SNAPSHOT.simulated,
+    schedule_policy=SchedulePolicy(
+        FaultTimeRanges(
+            duration_seconds=(0.3, 0.6), gap_seconds=(0.8, 1.6), first_delay_seconds=5.0, max_first_delay_share=0.4
+        ),
+        variants=tuple(TARGET_BY_KIND),
+        sample_variant=_sample_maintenance_variant,
+    ),
+    valid_kinds=tuple(TARGET_BY_KIND),
+    format_label=lambda fault: f"{fault.parameters.get('action', 'maintenance')} {', '.join(fault.targets)}",
+    describe_start=lambda _fault, nodes, _resolved: f"maintenance runs on {format_nodes(nodes)}",
+)

@@ -1,0 +1,192 @@
+"""The init process of a node: it starts the node's program and adopts all processes that the program orphans.
+
+    python -I -S node_init_process.py PROGRAM ARGUMENTS...
+
+Many stores daemonize: they leave their process group, their session and their parent, and their start script returns at
+once. This process is a subreaper (PR_SET_CHILD_SUBREAPER), so orphans become its children. A node therefore consists of
+exactly this process and its descendants (`tree.py`).
+
+A node normally exits with its program. If the program exits with status 0 and leaves other processes running, this
+process renames itself to `PROGRAM_ENDED_NAME` and waits for them. It stops waiting on SIGHUP, which the harness sends
+if none of those processes accepts connections. SIGTERM is forwarded to all descendants.
+
+This file runs in any container that has a Python, so it imports only the standard library. Every start of a node waits
+for these imports, so it avoids `contextlib` and `signal`: together with `enum`, they would double the time. Local nodes
+usually skip the interpreter's start altogether (`run_in_forked_child.py`).
+"""
+
+import _signal as signal  # type: ignore[import-not-found]
+import ctypes
+import os
+import sys
+
+# This script must start fast, so it imports `_collections_abc`, which `os` has loaded already.
+from _collections_abc import Callable, Sequence
+
+# These options of prctl(2) are from linux/prctl.h.
+PR_SET_PDEATHSIG = 1
+PR_SET_DUMPABLE = 4
+PR_SET_NAME = 15
+PR_SET_CHILD_SUBREAPER = 36
+
+PROGRAM_ENDED_NAME = "program-ended"
+EXIT_NOT_STARTED = 127
+# These fields of /proc/PID/stat (`arg_start`, `arg_end`) locate argv in memory. Field 0 follows the command name.
+STAT_ARGV_RANGE_FIELDS = slice(45, 47)
+
+ExecFunction = Callable[[Sequence[str]], None]
+
+_libc = ctypes.CDLL(None)
+
+
+class Suppress:
+    """Ignores the given exceptions like `contextlib.suppress`, which is too slow to import here."""
+
+    def __init__(self, *exceptions: type[BaseException]) -> None:
+        self._exceptions = exceptions
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _type: object, error: object, _traceback: object) -> bool:
+        return isinstance(error, self._exceptions)
+
+
+def become_subreaper() -> None:
+    """Makes this process the new parent of any descendant whose parent exits."""
+    _libc.prctl(PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
+
+
+def exec_with_original_env_vars(command: Sequence[str]) -> None:
+    """Executes a command without the environment variables that Python has added since its start. Raises `OSError`."""
+    with open("/proc/self/environ", "rb") as file:
+        assignments = [entry.partition(b"=") for entry in file.read().split(b"\0") if entry]
+    environment = {name: value for name, _, value in assignments}
+    os.execvpe(command[0], list(command), environment)  # noqa: S606 - The command must not go through a shell.
+
+
+def exec_node_program(command: Sequence[str], parent_pid: int, exec_command: ExecFunction) -> None:
+    """Replaces this process with the node's program, which leads a new session and dies with its parent."""
+    os.setsid()
+    _libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+    # If the parent died before the call of prctl(2), the kernel will never send the parent-death signal.
+    if os.getppid() != parent_pid:
+        os._exit(EXIT_NOT_STARTED)
+    # Python ignores SIGPIPE and SIGXFSZ. Their defaults are restored, or the node's program would ignore them too.
+    for ignored_signal in (signal.SIGPIPE, signal.SIGXFSZ):
+        signal.signal(ignored_signal, signal.SIG_DFL)
+    try:
+        exec_command(command)
+    except OSError as error:
+        print(f"{command[0]} cannot be started: {error.strerror}", file=sys.stderr, flush=True)
+    os._exit(EXIT_NOT_STARTED)
+
+
+def list_children(pid_or_self: str = "self") -> list[str]:
+    """Returns the ids of a process's children, as /proc shows them."""
+    children: list[str] = []
+    with Suppress(FileNotFoundError, ProcessLookupError):
+        for thread in os.listdir(f"/proc/{pid_or_self}/task"):  # noqa: PTH208 - pathlib is slow to import.
+            with open(f"/proc/{pid_or_self}/task/{thread}/children", "rb", buffering=0) as file:
+                children += file.read().decode().split()
+    return children
+
+
+def list_descendants(pid_or_self: str = "self") -> list[str]:
+    """Returns the ids of all descendants of a process, as /proc shows them."""
+    descendants = list_children(pid_or_self)
+    for descendant in descendants:
+        descendants += list_children(descendant)
+    return descendants
+
+
+def pid_in_current_namespace(pid_or_self: str) -> int:
+    """Converts a pid from /proc into the pid that kill(2) needs.
+
+    They differ if /proc belongs to an outer PID namespace, as in containers that forbid mounting a new /proc.
+    """
+    with open(f"/proc/{pid_or_self}/status", encoding="utf-8", errors="replace") as file:
+        return next(int(line.split()[-1]) for line in file if line.startswith("NSpid:"))
+
+
+def forward_signal_to_descendants(signal_number: int, _frame: object) -> None:
+    """Forwards a signal once. This process ignores the signal from then on, and waits for its descendants to exit."""
+    signal.signal(signal_number, signal.SIG_IGN)
+    for descendant in list_descendants():
+        with Suppress(OSError):
+            os.kill(pid_in_current_namespace(descendant), signal_number)
+
+
+def stop_waiting_for_children(_signal_number: int, _frame: object) -> None:
+    """Handles SIGHUP by raising `ChildProcessError`, so that `os.wait` ends as if no child were left."""
+    raise ChildProcessError
+
+
+def await_node_exit(program_pid: int) -> int:
+    """Waits until the node has exited. Returns the exit status of the last process that failed, or 0.
+
+    The node's program may have daemonized. So if it exits with status 0, or after SIGTERM, this function also waits for
+    its remaining processes.
+    """
+    exited_pid, wait_status = os.wait()
+    while exited_pid != program_pid:
+        exited_pid, wait_status = os.wait()
+    is_terminating = signal.getsignal(signal.SIGTERM) == signal.SIG_IGN
+    if not wait_status or is_terminating:
+        with Suppress(ChildProcessError):
+            signal.signal(signal.SIGHUP, stop_waiting_for_children)
+            _libc.prctl(PR_SET_NAME, PROGRAM_ENDED_NAME.encode())
+            while True:
+                wait_status = os.wait()[1] or wait_status
+    return os.waitstatus_to_exitcode(wait_status)
+
+
+def kill_remaining_children() -> None:
+    """Kills and reaps children until none is left. In a subreaper, this kills all descendants."""
+    with Suppress(OSError):
+        while True:
+            for child in list_children():
+                os.kill(pid_in_current_namespace(child), signal.SIGKILL)
+            os.wait()
+
+
+def set_process_title(text: str) -> None:
+    """Changes the command line that ps(1) shows. The text is truncated to the length of the original command line."""
+    with open("/proc/self/stat", "rb") as file:
+        fields = file.read().rpartition(b") ")[2].split()
+    arg_start, arg_end = map(int, fields[STAT_ARGV_RANGE_FIELDS])
+    ctypes.memset(arg_start, 0, arg_end - arg_start)
+    encoded = text.encode()[: arg_end - arg_start - 1]
+    ctypes.memmove(arg_start, encoded, len(encoded))
+
+
+def exit_with_node_status(exit_status: int) -> None:
+    """Exits with the given status. For a negative status, dies of that signal, but without a core dump."""
+    if exit_status >= 0:
+        os._exit(exit_status)
+    signal_number = -exit_status
+    _libc.prctl(PR_SET_DUMPABLE, 0)
+    # `signal.signal` raises an error for SIGKILL. That is harmless, because SIGKILL cannot have a handler.
+    with Suppress(OSError):
+        signal.signal(signal_number, signal.SIG_DFL)
+    os.kill(os.getpid(), signal_number)
+    # PID 1 of a container survives its own signal. It then exits with 128 + the signal's number, as shells do.
+    os._exit(128 + signal_number)
+
+
+def main(command: Sequence[str], exec_command: ExecFunction = exec_with_original_env_vars) -> None:
+    become_subreaper()
+    signal.signal(signal.SIGTERM, forward_signal_to_descendants)
+    init_pid = os.getpid()
+    program_pid = os.fork()
+    if not program_pid:
+        exec_node_program(command, init_pid, exec_command)
+    # This wrapper's command line contains the store's command. It is erased, so that pgrep finds only the store.
+    set_process_title("")
+    exit_status = await_node_exit(program_pid)
+    kill_remaining_children()
+    exit_with_node_status(exit_status)
+
+
+if __name__ == "__main__":
+    main(sys.argv[1:])

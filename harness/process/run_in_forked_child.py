@@ -1,0 +1,134 @@
+"""Runs Splitbrain's Python programs in a fork of this process, which has imported them already.
+
+A new interpreter costs 20 ms of CPU time for each of a node's two launchers, and 100 ms for a client process or a
+daemon (see `fork_server.py`). A fork costs a few milliseconds. The child has to reset the state that execve(2) would
+have reset: open files, signal handlers and capabilities.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import gc
+import os
+import signal
+import struct
+import sys
+import traceback
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from types import ModuleType
+from typing import NoReturn
+
+from splitbrain.harness.adapters import client_process_main
+from splitbrain.harness.process import node_init_process, seccomp_launcher
+from splitbrain.harness.process.rpc_server import format_os_error
+from splitbrain.harness.process.setns import check_libc_result, enter_netns
+from splitbrain.harness.util.errors import HostError
+
+_LINUX_CAPABILITY_VERSION_3 = 0x20080522
+# These bytes are two zeroed `struct __user_cap_data_struct`, so capset(2) drops all capabilities.
+NO_CAPABILITIES = bytes(24)
+
+MainFunction = Callable[[], int | None]
+"""The main function of a program, which returns the exit status."""
+
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+def find_in_process_entry_point(command: Sequence[bytes]) -> MainFunction | None:
+    """Returns a function that a forked child can call instead of executing the command, or None if there is none."""
+    match [os.fsdecode(argument) for argument in command]:
+        case [sys.executable, "-P", "-m", client_process_main.__name__]:
+            return partial(run_module_main, client_process_main)
+        case [sys.executable, "-I", "-S", node_init_process.__file__, *node_command]:
+            return partial(node_init_process.main, node_command, _exec_node_command)
+    return None
+
+
+def run_module_main(module: ModuleType) -> int | None:
+    """Calls the module's `main`, and makes ps(1) show the module's name."""
+    node_init_process.set_process_title(module.__name__)
+    exit_status: int | None = module.main()
+    return exit_status
+
+
+def _exec_node_command(command: Sequence[str]) -> None:
+    """Replaces this process with a command. Calls `seccomp_launcher.py` directly, to avoid starting another Python."""
+    match command:
+        case [sys.executable, "-I", "-S", seccomp_launcher.__file__, *arguments]:
+            seccomp_launcher.main(*arguments)
+        case _:
+            os.execvp(command[0], list(command))  # noqa: S606 - The command must not go through a shell.
+
+
+def enter_netns_and_chdir(netns_path: str, environment: Mapping[bytes, bytes], folder: bytes) -> None:
+    """Moves a forked child to a network namespace and a folder, drops its capabilities and sets its environment.
+
+    Raises `OSError`.
+    """
+    enter_netns(netns_path)
+    # Root keeps its capabilities, as it would across execve(2).
+    if os.geteuid():
+        header = ctypes.create_string_buffer(struct.pack("=Ii", _LINUX_CAPABILITY_VERSION_3, 0))
+        check_libc_result(_libc.capset(header, NO_CAPABILITIES))
+    os.chdir(folder)
+    for name in os.environb.keys() - environment.keys():
+        del os.environb[name]
+    os.environb.update(environment.items() - os.environb.items())
+
+
+def start_forked_child(main: MainFunction, stdio_fds: Sequence[int], prepare: Callable[[], None] = lambda: None) -> int:
+    """Forks, and runs `main` in the child in a new session. Returns the child's pid.
+
+    Raises `HostError` if `prepare` fails in the child.
+
+    Only the main thread may call this function. All other threads vanish in the child, so their sockets would be
+    garbage collected there. That would close file descriptors whose numbers the child has already reused.
+    """
+    read_fd, write_fd = os.pipe()
+    with open(read_fd, "rb", buffering=0) as error_reader:
+        with open(write_fd, "wb", buffering=0) as error_writer:
+            pid = os.fork()
+            if not pid:
+                try:
+                    prepare()
+                    _detach_from_parent(stdio_fds)
+                except BaseException as error:  # noqa: BLE001 - The child must never return to the parent's code.
+                    error_writer.write(format_os_error(error).encode(errors="replace"))
+                    os._exit(node_init_process.EXIT_NOT_STARTED)
+                _run_main_and_exit(main)
+        # This read blocks until the child has closed the files that it inherited.
+        if error_message := error_reader.read():
+            raise HostError(f"{sys.executable} cannot be started: {error_message.decode()}")
+    return pid
+
+
+def _detach_from_parent(stdio_fds: Sequence[int]) -> None:
+    """Leaves the parent's session and event loop, and closes all files but the new standard streams."""
+    gc.freeze()
+    signal.set_wakeup_fd(-1)
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    os.setsid()
+    for target_fd, source_fd in enumerate(stdio_fds):
+        os.dup2(source_fd, target_fd)
+    os.closerange(len(stdio_fds), max(map(int, os.listdir("/proc/self/fd"))) + 1)  # noqa: PTH208
+
+
+def _run_main_and_exit(main: MainFunction) -> NoReturn:
+    """Runs `main` and exits as the interpreter would, so that the child never returns to the parent's code."""
+    exit_status = 1
+    try:
+        exit_status = main() or 0
+    except SystemExit as exit_request:
+        if isinstance(exit_request.code, int | None):
+            exit_status = exit_request.code or 0
+        else:
+            sys.stderr.write(f"{exit_request.code}\n")
+    except BaseException:  # noqa: BLE001
+        traceback.print_exc()
+    finally:
+        with suppress(OSError, ValueError):
+            sys.stdout.flush()
+            sys.stderr.flush()
+        os._exit(exit_status)

@@ -1,0 +1,145 @@
+"""Turns the events of simulated hosts and clients into reports for the main loop."""
+
+from __future__ import annotations
+
+import traceback
+from hashlib import blake2b
+from typing import Any
+
+import msgspec
+
+from splitbrain.harness.cluster import ClusterReport, Completion, NodeEvent
+from splitbrain.harness.faults.kill import kill_node_within_raft_step
+from splitbrain.harness.sim.coverage.probes import CoverageListener
+from splitbrain.harness.sim.env.fault_injection_primitives import SimulatedFault, SimulatedFaultContext, kill_node
+from splitbrain.harness.sim.env.host import NodeCodeError, SimulatedHost
+from splitbrain.harness.sim.invariants.guess_root_causes import explain_corrupt_log
+from splitbrain.harness.sim.invariants.shadow_state import InvariantViolation
+from splitbrain.raftnode.core import OverruledError
+from splitbrain.raftnode.events import EventLog
+
+# A real node exits with these statuses after a disk failure and after an uncaught exception.
+DISK_FAILURE_EXIT_STATUS = 5
+INTERNAL_ERROR_EXIT_STATUS = 70
+FAULT_TYPES_THAT_FAIL_DISKS = frozenset({"disk", "point"})
+
+_encode_msgpack = msgspec.msgpack.Encoder().encode
+
+
+class SimulatedClusterListener:
+    """Collects what happens in a simulated cluster until `SimulatedCluster.poll` passes it to the main loop.
+
+    This class implements `HostListener`.
+
+    Attributes:
+        violation_ns: The time of the first invariant violation, or None. Nothing is simulated after a violation.
+        ignores_events: Whether the run is over, so that further protocol events no longer belong to it.
+        subscribed_kinds: The kinds of protocol events that the main loop wants. None means all kinds.
+        event_logs: The event log of each node. This dict is empty if nobody has asked for the logs.
+    """
+
+    def __init__(self, node_ids: tuple[str, ...], *, keeps_event_logs: bool) -> None:
+        self.reports: list[ClusterReport] = []
+        self.violation_ns: int | None = None
+        self.ignores_events = False
+        self.subscribed_kinds: frozenset[str] | None = None
+        self.active_faults: dict[str, SimulatedFault] = {}
+        self.event_logs = {node: EventLog(node) for node in node_ids} if keeps_event_logs else {}
+        self.coverage = CoverageListener()
+        # The cluster sets `ctx` later, because `ctx` needs the hosts, and the hosts need this listener.
+        self.ctx: SimulatedFaultContext
+
+    def on_operation_completed(self, completion: Completion) -> None:
+        self.coverage.on_operation_completed(completion)
+        attempts_hash = blake2b(_encode_msgpack(completion.attempts), digest_size=8).digest()
+        self.ctx.scheduler.mix_into_hash(completion.worker, int.from_bytes(attempts_hash, "big"))
+        self.reports.append(completion)
+
+    def on_protocol_event(self, host: SimulatedHost, kind: str, fields: dict[str, Any]) -> None:
+        if self.ignores_events:
+            return
+        if self.event_logs:
+            self.event_logs[host.id].add(kind, fields, self.ctx.scheduler.now_ns)
+        self.coverage.on_protocol_event(host, kind, fields)
+        if kind == "leader-elected":
+            self.ctx.leaders = self.ctx.leaders.after_election(fields["term"], host.id)
+        if self.subscribed_kinds is None or kind in self.subscribed_kinds:
+            self._report_node_event(host.id, kind, fields)
+
+    def on_disk_failure(self, host: SimulatedHost, message: str) -> None:
+        """Stops a node whose disk has failed. Reports its exit, unless an active disk fault caused the failure."""
+        self.coverage.record_hit("disk-stops-node" if host.up else "start-fails")
+        if host.up:
+            kill_node(self.ctx, host.id, power_cut=False)
+        is_expected = any(
+            active.fault.family in FAULT_TYPES_THAT_FAIL_DISKS and host.id in active.nodes
+            for active in self.active_faults.values()
+        )
+        if not is_expected:
+            self._report_process_exit(host, DISK_FAILURE_EXIT_STATUS, [message])
+
+    def on_start_refused(self, host: SimulatedHost, message: str) -> None:
+        """Reports a node that refuses to start because it finds its data corrupted.
+
+        Refusing is correct if a fault has flipped a bit on the node's disk. If the node has only crashed, refusing is a
+        violation.
+        """
+        if host.has_bit_rot:
+            self.coverage.record_hit("start-refused")
+            # The node stays down for the rest of the run, because the simulator never repairs a disk.
+            self.ctx.down_reasons.setdefault(host.id, []).append("refused")
+            self._report_node_event(host.id, "refused", {"why": message})
+            return
+        cause = explain_corrupt_log(host.disk.files.unsynced_appends)
+        diagnosis, _, _advice_for_operators = message.partition("; bring it back")
+        facts = [
+            f"{host.id} refuses to start on the data that crashes have left on its disk",
+            cause.explanation,
+            diagnosis,
+        ]
+        self.report_violation(InvariantViolation("recovery", ": ".join(filter(None, facts)), host.id, cause.name))
+
+    def on_undetected_bit_rot(self, host: SimulatedHost) -> None:
+        message = f"{host.id} starts on a log in which a bit has flipped, and does not notice"
+        self.report_violation(InvariantViolation("rot-noticed", message, host.id))
+
+    def on_planned_crash(self, host: SimulatedHost) -> None:
+        self.coverage.record_hit("dies-between-effects")
+        kill_node_within_raft_step(self.ctx, host.id)
+
+    def on_node_code_error(self, failure: NodeCodeError) -> None:
+        """Kills a node whose own code has raised an exception, and reports the exit that a real process would have."""
+        host, error = failure.host, failure.error
+        kill_node(self.ctx, host.id, power_cut=False)
+        if isinstance(error, SystemExit):
+            self._report_process_exit(host, error.code, [])
+            return
+        if isinstance(error, OverruledError):
+            # The node has stopped because its leader's log contradicts entries that the node has committed. A correct
+            # cluster gets there only if nodes have lost their disks. That is not the case here, so this is a violation.
+            message = f"{host.id} stops: {error}"
+            self.report_violation(InvariantViolation("state-machine-safety", message, host.id, "overruled"))
+            return
+        traceback_lines = "".join(traceback.format_exception(error)).splitlines()
+        summary = str(error).replace("\n", " ") if isinstance(error, AssertionError) else ""
+        if not summary:
+            summary = f"{error!r} in {traceback.extract_tb(error.__traceback__)[-1].name}"
+        last_lines = [*traceback_lines[-2:], f"assertion failed: {summary}"]
+        self._report_process_exit(host, INTERNAL_ERROR_EXIT_STATUS, last_lines)
+
+    def report_violation(self, violation: InvariantViolation) -> None:
+        if self.violation_ns is None:
+            self.violation_ns = self.ctx.scheduler.now_ns
+        fields = {
+            "rule": violation.rule,
+            "cause": violation.cause,
+            "sentence": str(violation),
+            "evidence": violation.message,
+        }
+        self._report_node_event(violation.node, "invariant-broken", fields)
+
+    def _report_process_exit(self, host: SimulatedHost, exit_status: object, last_lines: list[str]) -> None:
+        self._report_node_event(host.id, "process-exited", {"code": exit_status, "last_lines": last_lines})
+
+    def _report_node_event(self, node: str, kind: str, fields: dict[str, Any]) -> None:
+        self.reports.append(NodeEvent(node, kind, self.ctx.scheduler.now_ns, fields))

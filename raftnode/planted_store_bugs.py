@@ -1,0 +1,406 @@
+"""Defines the planted bugs in the state machine, client handling, snapshots and storage. See `bugs.py`."""
+
+# ruff: noqa: FBT001 - buggy functions have the signatures of the correct ones
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+
+from msgspec import structs
+
+from .answers import HONEST, Asked, HttpAnswer, error_response
+from .configuration import IndexedConfiguration
+from .files import Files
+from .machine import KEY_VALUE, Session, State, cached_answer, evaluate_condition, json_equal, restore_state
+from .messages import (
+    Answer,
+    Cas,
+    Command,
+    Configuration,
+    Entry,
+    Get,
+    HardState,
+    Limits,
+    Outcome,
+    Overwritten,
+    Persist,
+    Put,
+    SavedSession,
+    Txn,
+    Value,
+)
+from .planted_bug_decorators import (
+    SECOND,
+    SLOW_REPLICATION,
+    SLOW_STEP_DOWN,
+    breaks,
+    caught_by,
+    planted,
+    similar_public_bugs,
+)
+from .rules import RAFT, Quorum, VoterSets, quorum_value
+from .storage import DURABLE
+
+# A snapshot is taken every few entries and little of the log is kept, so a lagging follower soon needs a snapshot.
+FREQUENT_SNAPSHOTS = Limits(snapshot_entries=20, kept_entries=2)
+
+# --- applying ---------------------------------------------------------------------------------------------------------
+
+
+@breaks("only committed entries are applied (paper 5.3, figure 2)")
+@caught_by("register and append: a leader answers with an entry that no other node has, and is then cut off or killed")
+@similar_public_bugs('"aborted reads" in Jepsen\'s analysis of Redis-Raft 1b3fbf6')
+@planted(34, RAFT.last_index_to_apply, bare=True)
+def applies_on_append(_commit_index: int, last_log_index: int) -> int:
+    """Applies entries, and replies to their clients, before they are committed."""
+    return last_log_index
+
+
+@breaks("every committed entry is applied, in the order of the log (paper 5.3, figure 3)")
+@caught_by("same-state: several entries are committed at once")
+@similar_public_bugs("RedisLabs/raft ef59632 (similar)")
+@planted(35, RAFT.indexes_to_apply)
+def apply_skips_one(applied: int, end: int) -> Sequence[int]:
+    """Skips the last entry when several entries are committed at once, so that entry is never applied."""
+    return range(applied + 1, max(end, applied + 2))
+
+
+@breaks("all nodes apply the same entries in the same order (paper 5.3, figure 3)")
+@caught_by("same-state: one node commits several entries at once, another one by one")
+@similar_public_bugs("rqlite/rqlite#536, etcd-io/etcd#14571")
+@planted(36, RAFT.indexes_to_apply)
+def nondeterministic_apply(applied: int, end: int) -> Sequence[int]:
+    """Applies entries that are committed together in reverse, so the order differs between nodes."""
+    return range(end, applied, -1)
+
+
+@breaks("a repeated request is applied once, and gets the first answer again (paper 8, thesis 6.3)")
+@caught_by("append: an answer is lost, the client repeats its request, and the element is in the list twice")
+@similar_public_bugs("ktoso/akka-raft#64")
+@planted(37, KEY_VALUE.cached_answer, SLOW_STEP_DOWN, bare=True)
+def no_dedup(_session: Session, _sequence: int, _proposed: bool) -> Answer | None:
+    """Applies a retried request again."""
+    return None
+
+
+@breaks("a repeated request is recognized when it is applied, in the order of the log (thesis 6.3)")
+@caught_by("exactly-once, append: a client repeats a request at a new leader that has not applied the first copy yet")
+@planted(38, KEY_VALUE.cached_answer)
+def dedup_at_propose(session: Session, sequence: int, proposed: bool) -> Answer | None:
+    """Deduplicates requests before logging them instead of when applying them, so a quick retry is applied twice."""
+    return cached_answer(session, sequence, not proposed)
+
+
+@breaks("which session expires depends only on the log, not on what one node has seen (thesis 6.3)")
+@caught_by("same-state, exactly-once: a client sends a request while another client opens a session")
+@similar_public_bugs("atomix/atomix#982: there, each node expired sessions by its own clock; here, by counting uses")
+@planted(40, KEY_VALUE.get_session_without_touching, Limits(sessions=4))
+def session_expiry_by_own_use(sessions: dict[str, Session], name: str) -> Session | None:
+    """Marks a session as recently used on the leader only, so the replicas evict different sessions."""
+    session = sessions.pop(name, None)
+    if session is not None:
+        sessions[name] = session
+    return session
+
+
+@breaks("which sessions expire depends only on the log, not on the options of one node (thesis 6.3)")
+@caught_by("same-state: one node was started with a lower limit of sessions than the others")
+@similar_public_bugs("a former bug of the built-in Raft store")
+@planted(0, KEY_VALUE.session_limit)
+def sessions_by_own_limit(_entry_limit: int, local_limit: int) -> int:
+    """Takes the session limit from each node's own options instead of from the log, so replicas can diverge."""
+    return local_limit
+
+
+@breaks("a client whose session has expired is refused, because its request may have been applied before (thesis 6.3)")
+@caught_by(
+    "exactly-once, append: there are more clients than the session table can hold, and one repeats a request late"
+)
+@similar_public_bugs("apache/iggy#3934")
+@planted(41, KEY_VALUE.recreate_expired_session, Limits(sessions=4))
+def evicted_fence() -> Session | None:
+    """Treats a client whose session has expired as a new client, so its retry is applied again."""
+    return Session()
+
+
+# --- clients ----------------------------------------------------------------------------------------------------------
+
+
+@breaks(
+    "before a leader answers a read, a majority must confirm by a round of heartbeats that it still leads (thesis 6.4)"
+)
+@caught_by("register and append: a leader that is cut off returns values that have been overwritten on the other side")
+@similar_public_bugs("hashicorp/raft#359, jgroups-extras/jgroups-raft#208")
+@planted(26, RAFT.is_read_confirmed, SLOW_STEP_DOWN, bare=True)
+def read_without_quorum(
+    _quorum: Quorum, _voter_sets: VoterSets, _rounds: Mapping[str, int], _required_round: int
+) -> bool:
+    """Serves reads from the leader's state without confirming that it is still the leader."""
+    return True
+
+
+@breaks("a leader answers reads only after an entry of its own term is committed (thesis 6.4, step 1)")
+@caught_by("read-safety: a client reads right after an election")
+@similar_public_bugs("etcd-io/etcd#7331, RedisLabs/redisraft#22, tikv/tikv#9239")
+@planted(27, RAFT.read_index, SLOW_REPLICATION)
+def read_before_noop(commit_index: int, _first_index_of_term: int) -> int:
+    """Reads at a new leader's commit index, which may precede writes that have already completed."""
+    return commit_index
+
+
+@breaks("a read is confirmed only by heartbeats that were sent after it arrived (thesis 6.4, step 3)")
+@caught_by("read-safety: replies to older heartbeats arrive after another leader was elected")
+@similar_public_bugs("etcd-io/etcd#20418, #21399, etcd-io/raft#397")
+@planted(28, RAFT.is_read_confirmed, SLOW_STEP_DOWN)
+def read_round_reused(quorum: Quorum, voter_sets: VoterSets, rounds: Mapping[str, int], required_round: int) -> bool:
+    """Confirms a read with replies to heartbeats that were sent before the read arrived."""
+    return quorum_value(quorum, voter_sets, rounds) >= required_round - 1
+
+
+@breaks("a follower answers only after it has applied the log up to the read's index (thesis 6.4, step 4)")
+@caught_by("register and append: a follower that lags behind returns an old value")
+@similar_public_bugs("tikv/tikv#6340 (similar)")
+@planted(29, RAFT.is_read_ready, SLOW_REPLICATION, bare=True)
+def follower_read_no_wait(_applied: int, _index: int) -> bool:
+    """Serves a read on a follower before it has applied the log up to the read's index."""
+    return True
+
+
+@breaks("a client gets the result of its own entry, which is identified by index *and* term (thesis 6.3)")
+@caught_by(
+    "append: a deposed leader acknowledges writes when other entries are committed at their indexes, and the writes "
+    "are lost"
+)
+@similar_public_bugs("redpanda-data/redpanda#3003")
+@planted(42, RAFT.same_entry, SLOW_STEP_DOWN, bare=True)
+def reply_by_index(_waiter_term: int, _entry_term: int) -> bool:
+    """Replies to a client with the result of whichever entry was applied at its index."""
+    return True
+
+
+@breaks(
+    "a write that was not committed in time may still take effect, so its outcome is unknown, not failed (Jepsen's "
+    "info)"
+)
+@caught_by("register and append: a write that was answered as failed is read later")
+@similar_public_bugs("sofastack/sofa-jraft#1071")
+@planted(64, HONEST.timed_out, Limits(check_quorum=8 * SECOND, request_timeout=SECOND // 5), bare=True)
+def timeout_says_no(request: Asked) -> HttpAnswer:
+    """Reports a request that was not committed in time as a definite failure."""
+    del request
+    return error_response(504, "timeout", "not committed in time", definite=True)
+
+
+@breaks("the next leader may commit what a deposed one has not, so its outcome is unknown, not failed (paper 5.4.2)")
+@caught_by("exactly-once, append: a leader steps down while other nodes already have its uncommitted writes")
+@similar_public_bugs("hashicorp/raft: users understand ErrLeadershipLost in this way")
+@planted(65, RAFT.pending_write_outcome_on_step_down)
+def step_down_says_no() -> Outcome | None:
+    """Reports all uncommitted writes of a deposed leader as failed, although the next leader may commit them."""
+    return Overwritten()
+
+
+@breaks("commands are decided when they are applied, in the order of the log (paper 5.3, state machine safety)")
+@caught_by("register: two compare-and-sets that expect the same value both succeed; no fault is needed")
+@planted(67, RAFT.admit, bare=True)
+def cas_before_log(command: Command, get_value: Callable[[str], Value]) -> Command | Answer:
+    """Evaluates a compare-and-set before logging it, and logs a plain write. Two concurrent ones can both succeed."""
+    if not isinstance(command, Cas):
+        return command
+    actual = get_value(command.key)
+    if json_equal(actual, command.expect):
+        return Put(command.key, command.value)
+    return Answer("cas-mismatch", actual)
+
+
+@breaks("a transaction's conditions are checked when it is applied, in the order of the log (paper 5.3)")
+@caught_by("exactly-once: two withdrawals succeed although the account holds enough for only one; no fault is needed")
+@similar_public_bugs("the classic bank example: both checks pass, and money comes from nothing")
+@planted(68, RAFT.admit)
+def bank_check_before_log(command: Command, get_value: Callable[[str], Value]) -> Command | Answer:
+    """Evaluates a transaction's conditions on the leader's current state, and logs only its operations."""
+    if not isinstance(command, Txn):
+        return command
+    values = [(compare, get_value(compare.key)) for compare in command.compares]
+    if all(evaluate_condition(compare, value is not None, value) for compare, value in values):
+        return Txn((), command.then)
+    return command
+
+
+@breaks("a command is one entry of the log, so all of it is committed or nothing (paper 5.3)")
+@caught_by("exactly-once: a leader is lost between the two halves of a transfer, and the money is gone")
+@planted(69, RAFT.entries_for_command, SLOW_REPLICATION)
+def txn_in_two_entries(entry: Entry) -> tuple[Entry, ...]:
+    """Logs the first operation of a transaction in one entry, and the other operations in the next."""
+    txn = entry.command
+    if not isinstance(txn, Txn) or len(txn.then) < 2:
+        return (entry,)
+    first, rest = txn.then[:1], txn.then[1:]
+    other_compares = tuple(compare for compare in txn.compares if compare.key != first[0].key)
+    # Pad the second entry with a read. The response needs one result per operation, or the node would crash.
+    second = Txn(other_compares, (Get(first[0].key), *rest), txn.otherwise)
+    return (Entry(entry.term, Txn(txn.compares, first)), Entry(entry.term, second, entry.identity))
+
+
+# --- snapshots --------------------------------------------------------------------------------------------------------
+
+
+@breaks("entries that a snapshot includes are not applied again (paper figure 13, step 8)")
+@caught_by("same-state: a node restarts with a snapshot; append: an element is in its list twice")
+@similar_public_bugs("etcd-io/etcd#13766, #11935")
+@planted(33, RAFT.applied_index_after_restore, Limits(snapshot_entries=20, kept_entries=20))
+def double_apply_after_restart(last_included: int) -> int:
+    """Applies the snapshot's last entry a second time after a restart."""
+    return max(last_included - 1, 0)
+
+
+@breaks("the session table is part of the state that a snapshot holds (thesis 6.3, 5.1)")
+@caught_by("same-state: a node restarts with a snapshot, or gets one")
+@similar_public_bugs("rabbitmq/ra#145 (similar)")
+@planted(39, KEY_VALUE.save_sessions, FREQUENT_SNAPSHOTS)
+def sessions_not_in_snapshot(_sessions: dict[str, Session]) -> dict[str, SavedSession]:
+    """Leaves the session table out of the snapshot."""
+    return {}
+
+
+@breaks("a snapshot includes the latest configuration up to its last index (paper section 7)")
+@caught_by("configuration-in-force: a node restarts with a snapshot, or gets one")
+@similar_public_bugs("moby/swarmkit#238, async-raft/async-raft#133")
+@planted(43, RAFT.snapshot_configuration, FREQUENT_SNAPSHOTS)
+def snapshot_without_config(
+    _configurations: Sequence[IndexedConfiguration], _last_included: int
+) -> IndexedConfiguration:
+    """Leaves the configuration out of the snapshot."""
+    return 0, Configuration()
+
+
+@breaks("a snapshot replaces the whole state (paper figure 13, step 8)")
+@caught_by("same-state: a key is deleted or a session expires while a follower lags, which then gets a snapshot")
+@similar_public_bugs("jgroups-extras/jgroups-raft#301")
+@planted(44, KEY_VALUE.restore_state, Limits(snapshot_entries=20, kept_entries=2, sessions=2))
+def snapshot_merged(current: State, data: dict[str, Value], sessions: dict[str, SavedSession]) -> State:
+    """Merges a snapshot into the current state, so deleted keys and expired sessions survive."""
+    restored = restore_state(current, {**current.data, **data}, sessions)
+    return State(restored.data, {**current.sessions, **restored.sessions})
+
+
+@breaks("a node ignores a snapshot that is older than its own state (paper section 7)")
+@caught_by("monotonic, state-machine-safety: a part of a snapshot arrives late, or twice")
+@similar_public_bugs("eBay/NuRaft#407, Alluxio/alluxio#12179")
+@planted(45, RAFT.should_install_snapshot, FREQUENT_SNAPSHOTS)
+def installs_older_snapshot(_last_included: int, _commit: int) -> bool:
+    """Installs any snapshot, however old it is."""
+    return True
+
+
+@breaks(
+    "a new snapshot replaces the log, unless the log has the same entry at the snapshot's last index (paper figure "
+    "13, steps 6 and 7)"
+)
+@caught_by("state-machine-safety: a deposed leader with many uncommitted entries gets a snapshot")
+@similar_public_bugs("scylladb/scylladb#9965")
+@planted(46, RAFT.should_keep_log_after_snapshot, FREQUENT_SNAPSHOTS)
+def snapshot_keeps_bad_suffix(local_term: int | None, _snapshot_term: int) -> bool:
+    """Keeps the log after the snapshot's last index, even if the entry at that index conflicts."""
+    return local_term is not None
+
+
+@breaks("a snapshot is put together only from its own parts (paper figure 13, thesis 5.1)")
+@caught_by("same-state: a transfer breaks off, and a new leader continues it, or a newer snapshot")
+@similar_public_bugs("etcd-io/etcd#18055 (similar)")
+@planted(47, RAFT.is_same_snapshot, Limits(snapshot_entries=10, kept_entries=0, snapshot_part=1))
+def snapshot_chunks_mixed(_digest: str, _other_digest: str) -> bool:
+    """Assembles parts by their offset alone, even if they belong to different snapshots."""
+    return True
+
+
+@breaks("entries are removed from the log only after the snapshot is on stable storage (paper section 7)")
+@caught_by("recovery: the process dies while it writes a snapshot, and its log is gone")
+@similar_public_bugs("ClickHouse/ClickHouse#111339, hashicorp/consul#3362")
+@planted(48, RAFT.last_index_to_compact, Limits(snapshot_entries=10, kept_entries=0, segment_bytes=1))
+def compacts_before_durable(_durable_snapshot_index: int, newest_snapshot_index: int) -> int:
+    """Compacts the log as soon as a snapshot is taken, while it is still being written."""
+    return newest_snapshot_index
+
+
+# --- disks ------------------------------------------------------------------------------------------------------------
+
+
+@breaks(
+    "votes and acknowledged entries are on stable storage, not in the page cache (paper figure 2, persistent state)"
+)
+@caught_by("promise-kept: a power cut loses what was acknowledged; killing the process does not show the bug")
+@similar_public_bugs("bakwc/PySyncObj#84, lni/dragonboat#201, robustmq/robustmq#2039")
+@planted(49, DURABLE.must_sync)
+def ack_before_fsync(_batch: Sequence[Persist]) -> bool:
+    """Treats written data as durable while it is only in the page cache."""
+    return False
+
+
+@breaks("an incomplete record that a crash left is ignored (paper figure 2, stable storage)")
+@caught_by("log-matching, or a node that cannot start: a power cut tears the last record")
+@similar_public_bugs("valkey-io/valkey#3951")
+@planted(50, DURABLE.is_intact)
+def torn_tail_accepted(_computed_checksum: int, _stored_checksum: int) -> bool:
+    """Ignores checksums, so a torn record is replayed."""
+    return True
+
+
+@breaks("an incomplete last record is removed before anything is appended (paper figure 2, stable storage)")
+@caught_by(
+    "a node that cannot start: a power cut tears the last record, and the node restarts, writes and restarts again"
+)
+@similar_public_bugs("pmcfadin/cqlite#1390, amelielabs/amelie#17")
+@planted(51, DURABLE.size_after_tear)
+def appends_after_torn_tail(_valid_size: int, file_size: int) -> int:
+    """Skips a torn record but leaves it in the file, so new records are written after it."""
+    return file_size
+
+
+@breaks("a node whose log is damaged must not start: it may have lost votes and acknowledged entries (paper figure 2)")
+@caught_by("promise-kept: a bit flips in an old record")
+@similar_public_bugs("samyama-ai/samyama-graph#1335 (the opposite)")
+@planted(52, DURABLE.is_torn_write)
+def damage_read_as_end(_next_valid_offset: int | None) -> bool:
+    """Ends the log at the first corrupt record, even if valid records follow."""
+    return True
+
+
+@breaks("a term is on stable storage no later than its entries (paper figure 2; etcd-io/raft node.go)")
+@caught_by("form: a power cut between two records leaves entries of a term that the node does not know")
+@planted(53, DURABLE.split_into_records)
+def entries_before_term(batch: Sequence[Persist], stored_term_and_vote: HardState) -> Sequence[Sequence[Persist]]:
+    """Writes entries in one record and the term and vote in the next. A power failure may keep only the first."""
+    entries = [structs.replace(persist, hard_state=stored_term_and_vote) for persist in batch if persist.first]
+    states = [Persist(persist.number, persist.hard_state) for persist in batch]
+    if not entries:
+        return (states,)
+    return entries, states
+
+
+@breaks(
+    "entries that were removed stay removed after a restart (paper figure 2, AppendEntries, receiver 3, and "
+    "persistent state)"
+)
+@caught_by("promise-kept, form: a node removes many entries, and restarts")
+@planted(54, DURABLE.replace_entries)
+def truncation_in_memory_only(entries: list[Entry], first: int, new: tuple[Entry, ...]) -> None:
+    """Ignores log truncations during recovery, so entries that were removed reappear after a restart."""
+    entries[first - 1 : first - 1 + len(new)] = new
+
+
+@breaks("after a failed sync, the data may be gone, so the node must not try again (Rebello et al., ATC 2020)")
+@caught_by("promise-kept: a sync fails once, and the power is cut later")
+@similar_public_bugs('rostamlabs/rostam#94, PostgreSQL\'s "fsyncgate"')
+@planted(55, DURABLE.after_failed_sync)
+def fsync_retried(_error: OSError, sync: Callable[[], None]) -> None:
+    """Retries a failed fsync. The retry succeeds, but the data that the first call lost is gone."""
+    sync()
+
+
+@breaks("a restarted node syncs the log that it finds before it relies on it (paper figure 2, stable storage)")
+@caught_by("promise-kept: a node is killed during a sync, restarts, and then loses its power")
+@similar_public_bugs("a former bug of the built-in Raft store")
+@planted(0, DURABLE.after_recovery)
+def recovered_not_synced(_files: Files, _handle: int) -> None:
+    """Skips the fsync after recovery, although a killed process may have left the log only in the page cache."""

@@ -1,0 +1,116 @@
+"""Tests the pool of local processes: its capacity, timeouts, interrupts, and errors in a job's process."""
+
+from __future__ import annotations
+
+import os
+import signal
+import time
+from pathlib import Path
+
+import pytest
+
+from splitbrain.harness.campaigns.executors.local_process_pool import LocalProcessPool
+from splitbrain.harness.campaigns.jobs import Job, JobResult, convert_run_to_seed_result, make_result_for_unstarted_run
+from splitbrain.harness.config.plan import Plan
+from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.run_dir import ResultsWriteError
+
+
+def make_job(number: int, cluster: str = "sim") -> Job:
+    return Job(0, number, Plan(cluster=cluster, seed=number, seconds=30.0), (number,))
+
+
+def make_job_result(job: Job, outcome: Outcome = Outcome.PASS) -> JobResult:
+    record = make_result_for_unstarted_run(job.plan, "fine", outcome)
+    return JobResult(job.cell, job.number, record, [convert_run_to_seed_result(record)])
+
+
+def wait_for_all_results(pool: LocalProcessPool) -> list[JobResult]:
+    results = []
+    while pool.count_active_jobs():
+        results += pool.poll_results()
+    return results
+
+
+def test_pool_runs_one_simulation_per_core() -> None:
+    pool = LocalProcessPool(cores=2, job_runner=make_job_result)
+    for number in range(2):
+        assert pool.has_capacity_for(make_job(number))
+        pool.submit_job(make_job(number))
+    assert not pool.has_capacity_for(make_job(2))
+    assert sorted(result.number for result in wait_for_all_results(pool)) == [0, 1]
+
+
+def test_real_cluster_gets_the_whole_machine_until_its_cpu_use_is_known() -> None:
+    pool = LocalProcessPool(cores=2, job_runner=make_job_result)
+    pool.submit_job(make_job(1, "local"))
+    assert not pool.has_capacity_for(make_job(2, "local"))
+    assert not pool.has_capacity_for(make_job(2))
+    wait_for_all_results(pool)
+
+    pool._cores_by_cluster["local"] = 0.9
+    pool.submit_job(make_job(3, "local"))
+    assert pool.has_capacity_for(make_job(4, "local"))
+    wait_for_all_results(pool)
+
+
+def test_killed_process_is_an_infrastructure_error() -> None:
+    pool = LocalProcessPool(job_runner=lambda _job: os.kill(os.getpid(), signal.SIGKILL))
+    pool.submit_job(make_job(1))
+    (result,) = wait_for_all_results(pool)
+    assert result.record.outcome == Outcome.INFRASTRUCTURE
+    assert "killed by signal 9" in result.record.reasons[0]
+
+
+def test_process_that_exceeds_the_timeout_is_killed_and_is_an_infrastructure_error() -> None:
+    pool = LocalProcessPool(timeout_seconds=0.4, job_runner=lambda _job: time.sleep(3600))
+    pool.submit_job(make_job(1))
+    (result,) = wait_for_all_results(pool)
+    assert result.record.outcome == Outcome.INFRASTRUCTURE
+    assert "killed after 0 s" in result.record.reasons[0]
+
+
+def test_interrupted_job_has_a_result_only_if_it_found_a_violation(tmp_path: Path) -> None:
+    def wait_for_interrupt(job: Job) -> JobResult:
+        try:
+            (tmp_path / f"started-{job.number}").touch()
+            while True:
+                time.sleep(0.05)
+        except KeyboardInterrupt:
+            if job.number == 1:
+                return make_job_result(job, Outcome.VIOLATION)
+            raise
+
+    pool = LocalProcessPool(cores=2, job_runner=wait_for_interrupt)
+    pool.submit_job(make_job(1))
+    pool.submit_job(make_job(2))
+    while len(list(tmp_path.glob("started-*"))) < 2:
+        assert pool.poll_results() == []
+    pool.interrupt_jobs()
+    assert [(result.number, result.record.outcome) for result in wait_for_all_results(pool)] == [(1, Outcome.VIOLATION)]
+
+
+def fill_disk_in_job_1(job: Job) -> JobResult:
+    if job.number == 1:
+        raise ResultsWriteError("the disk is full")
+    return make_job_result(job)
+
+
+def test_full_disk_is_raised_in_the_parent_process() -> None:
+    pool = LocalProcessPool(cores=1, job_runner=fill_disk_in_job_1)
+    pool.submit_job(make_job(1))
+    with pytest.raises(ResultsWriteError, match="the disk is full"):
+        wait_for_all_results(pool)
+
+
+def test_full_disk_is_raised_after_the_results_that_arrive_in_the_same_poll() -> None:
+    pool = LocalProcessPool(cores=2, job_runner=fill_disk_in_job_1)
+    pool.submit_job(make_job(1))
+    pool.submit_job(make_job(2))
+    for worker in pool._workers:
+        worker.result_pipe.poll(timeout=None)
+    assert [result.number for result in pool.poll_results()] == [2]
+    assert pool.count_active_jobs()
+    with pytest.raises(ResultsWriteError, match="the disk is full"):
+        pool.poll_results()
+    assert not pool.count_active_jobs()

@@ -1,0 +1,36 @@
+"""Tests saving failures as regression tests, which later campaigns run first."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from splitbrain.harness.campaigns.config import read_campaign
+from splitbrain.harness.campaigns.save_regression_tests import add_regression, choose_regressions_file
+from splitbrain.harness.util.errors import UsageError
+from tests.support.harness.fake_campaign import FakeRunner, run_nightly_campaign
+
+
+def test_saved_failure_is_added_once_and_runs_first_in_later_campaigns(tmp_path: Path) -> None:
+    failing_run = run_nightly_campaign(tmp_path, "bug:vote-twice").results.records_by_cell[1][0]
+    file = tmp_path / "regressions.toml"
+    assert f"seeds = [{failing_run.seed}]" in add_regression(Path(failing_run.run), file)
+    assert add_regression(Path(failing_run.run), file) == ""
+    assert len(read_campaign(file).matrix) == 1
+    runner = FakeRunner()
+    run_nightly_campaign(tmp_path, runner=runner, regressions="regressions.toml")
+    assert runner.seeds[0] == failing_run.seed
+
+
+def test_passing_run_cannot_be_saved_as_a_regression(tmp_path: Path) -> None:
+    passing_run = run_nightly_campaign(tmp_path).results.records[0]
+    with pytest.raises(UsageError, match="did not fail"):
+        add_regression(Path(passing_run.run), tmp_path / "regressions.toml")
+
+
+def test_default_file_is_in_the_campaigns_folder_if_it_exists(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    assert choose_regressions_file(Path("my_store-stale-read")) == Path("regressions.toml")
+    Path("campaigns").mkdir()
+    assert choose_regressions_file(Path("my_store-stale-read")) == Path("campaigns/regressions.toml")
