@@ -425,7 +425,7 @@ class History:
 
     @staticmethod
     def from_frame(frame: Any) -> History:
-        """Creates a history from a pandas `DataFrame`. Raises `HistoryError`. See `formats.pandas_frames.from_frame`."""
+        """Creates a history from a pandas `DataFrame`. Raises `HistoryError`. See `pandas_frames.from_frame`."""
         from .formats import pandas_frames  # Imported late because the readers import this module.
 
         return pandas_frames.from_frame(frame)

@@ -781,8 +781,8 @@ def _has_used_no_more_info_ops(rows: Int64Array, row: int, other: int) -> bool:
 def _dominates(scalars: Int64Array, rows: Int64Array, strong: int, weak: int) -> bool:
     """Checks whether the search state `strong` allows every continuation that the search state `weak` allows.
 
-    If so, `weak` is redundant. Both must have the same model state. `breadth_first_search.Sweep._dominates` is the plain
-    Python version, and explains the three conditions.
+    If so, `weak` is redundant. Both must have the same model state. `breadth_first_search.Sweep._dominates` is the
+    plain Python version, and explains the three conditions.
     """
     done, hideable, weak_done = rows[strong, DONE], rows[strong, HIDEABLE], rows[weak, DONE]
     differing = done ^ weak_done
