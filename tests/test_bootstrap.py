@@ -36,7 +36,7 @@ def make_small_clone(folder: Path) -> Path:
     (folder / "harness").mkdir(parents=True)
     (folder / "requirements").mkdir()
     shutil.copy(ROOT / "splitbrain", folder)
-    for name in ("__init__", "bootstrap"):
+    for name in ("__init__", "set_up_virtualenv"):
         shutil.copy(ROOT / "harness" / f"{name}.py", folder / "harness")
     (folder / "packaging" / "splitbrain").mkdir(parents=True)
     (folder / "packaging" / "splitbrain" / "__main__.py").write_text(FAKE_MAIN_MODULE)
@@ -183,7 +183,8 @@ class TestChoiceOfPython:
 
     def test_too_new_python_warns_and_tries_the_setup(self, tmp_path: Path) -> None:
         code = (
-            "from harness import bootstrap; bootstrap.prepare_virtualenv = lambda *_: 77; sys.version_info = (3, 29, 0)"
+            "from harness import set_up_virtualenv as setup; setup.prepare_virtualenv = lambda *_: 77;"
+            " sys.version_info = (3, 29, 0)"
         )
         result = run_launcher_after(code, make_small_clone(tmp_path / "clone"), "run", path=str(tmp_path))
         assert result.returncode == 77
@@ -270,7 +271,7 @@ class TestEnvironmentSetup:
     def test_venv_installs_pip_if_no_bundled_wheel_is_found(self, tmp_path: Path) -> None:
         folder = make_small_clone(tmp_path / "clone")
         result = run_launcher_after(
-            "from harness import bootstrap; bootstrap._find_bundled_pip_wheel = lambda: None", folder
+            "from harness import set_up_virtualenv as setup; setup._find_bundled_pip_wheel = lambda: None", folder
         )
         assert result.returncode == 0, result.stderr
         assert (folder / ".venv" / "bin" / "pip").read_text() != set_up_virtualenv.PIP_WRAPPER_SCRIPT

@@ -566,8 +566,8 @@ namespaces.start(one, ["true"], {{}}, Path("/"), (null, 1, 2))
 print_identity = ["sh", "-c", "id -u; id -g; grep CapEff /proc/self/status"]
 process = namespaces.start(two, print_identity, {{}}, Path("/"), (null, 1, 2))
 assert process.wait(20) == 0
-from splitbrain.harness.process import init
-forked = [sys.executable, "-I", "-S", init.__file__, "sh", "-c", "grep CapEff /proc/$PPID/status"]
+from splitbrain.harness.process import node_init_process
+forked = [sys.executable, "-I", "-S", node_init_process.__file__, "sh", "-c", "grep CapEff /proc/$PPID/status"]
 assert namespaces.start(two, forked, {{}}, Path("/"), (null, 1, 2)).wait(20) == 0
 namespaces.network.install_partition([(one, two)])
 print(namespaces.network.probe_reachability([(one, two)])[one, two])

@@ -101,10 +101,10 @@ class FakeSyncCluster:
 
 @pytest.fixture(autouse=True)
 def fake_disks(monkeypatch):
-    def require_real_controls(script):
+    def get_real_cluster_controls(script):
         return SimpleNamespace(ctx=SimpleNamespace(disks=script.controls))
 
-    monkeypatch.setattr(block_node_at_fsync, "require_real_controls", require_real_controls)
+    monkeypatch.setattr(block_node_at_fsync, "get_real_cluster_controls", get_real_cluster_controls)
 
 
 def test_find_log_sync_picks_sync_that_accompanies_every_update():

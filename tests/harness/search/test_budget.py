@@ -45,7 +45,7 @@ def spend_budget(monkeypatch, outcome, operations):
 
     monkeypatch.setattr(run_multiple_seeds, "run_plan", fake_run)
     monkeypatch.setattr(run_multiple_seeds.time, "monotonic", lambda: 30.0 * len(report_modes))
-    run_multiple_seeds.run_series(Plan(), range(1000), 100)
+    run_multiple_seeds.run_seeds_sequentially(Plan(), range(1000), 100)
     return report_modes
 
 

@@ -138,9 +138,9 @@ def _observe_history(ops: Sequence[Op], committed: set[int]) -> Observations:
             if (key, version) not in writes:
                 anomalies.add("garbage")
                 continue
-            writer, write_run_index_page = writes[key, version]
+            writer, write_index = writes[key, version]
             if writer == txn:
-                if write_run_index_page > index:
+                if write_index > index:
                     anomalies.add("G1")
             elif writer not in committed or final_value[writer, key] != version:
                 anomalies.add("G1")
