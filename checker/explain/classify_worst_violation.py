@@ -92,7 +92,11 @@ class _ReadAnalysis:
         self._updates = [op for op in operations if op.invoked not in read_positions]
 
     def classify(self) -> WorstViolation:
-        """Returns the most severe violation, with the operations that show it, or with none if all are needed."""
+        """Returns the most severe violation, together with the operations that show it.
+
+        The list of operations is left empty if the history could not be narrowed down. The caller then uses all of
+        them.
+        """
         if not self._reads:
             return WorstViolation(rules.NO_ORDER, ())
         is_collection = isinstance(self._model, AppendList | GrowOnlySet)
@@ -134,7 +138,10 @@ class _ReadAnalysis:
         return self._check_linearizability(self._combine_reads_with_updates(reads))
 
     def _check_with_optional_updates(self, reads: Sequence[Op]) -> Outcome:
-        """Checks the linearizability of `reads` and all updates, treating every update as indeterminate."""
+        """Checks whether `reads` would be linearizable if each update were free to take effect late or never.
+
+        To test that, every acknowledged update is treated as if it had timed out.
+        """
         read_positions = {op.invoked for op in reads}
         operations = self._combine_reads_with_updates(reads)
         for index, op in enumerate(operations):
@@ -147,7 +154,8 @@ class _ReadAnalysis:
 
         To allow that, the invocations of the reads are moved to the start of the history.
         """
-        # Event positions must be unique, so shift all other events to make room for the moved invocations.
+        # The reads' invocations move to the positions 0, 1, 2 and so on. Two events must not share a position, so every
+        # other event moves later by the number of reads.
         read_invocations = {op.invoked: index for index, op in enumerate(reads)}
         shift = len(reads)
         operations = []
@@ -224,7 +232,10 @@ class _ReadAnalysis:
         return WorstViolation(rules.DIVERGED, ())
 
     def _bisect_reads(self, reads: Sequence[Op], *extra_reads: Op) -> int:
-        """Returns the index of the first read that contradicts the reads before it and `extra_reads`, by bisection."""
+        """Returns the index of the first read that makes the history invalid when the reads are added one by one.
+
+        Each check includes all updates and `extra_reads`, and allows stale reads. A binary search keeps the checks few.
+        """
 
         def is_invalid_up_to(index: int) -> bool:
             return isinstance(self._check_allowing_stale([*reads[: index + 1], *extra_reads]), Invalid)
@@ -264,7 +275,8 @@ def _classify_queue_or_stack(model: ElementContainer, operations: Sequence[Op]) 
         is_taken_too_often = len(take_returns) > len(put_invocations)
         is_taken_too_early = any(end < start for end, start in zip(take_returns, put_invocations, strict=False))
         if worst.rule is None and (is_taken_too_often or is_taken_too_early):
-            # Do not return yet: a lost element would be more severe.
+            # Remember this violation but keep looking: if another element was lost, that is worse and is reported
+            # instead.
             worst = WorstViolation(rules.INVENTED, element_ops)
     return worst
 
@@ -278,7 +290,10 @@ def _classify_large_register(
     observed = encoded.requires[reads]
 
     def check_with_reads(rule: str, chosen_reads: Int64Array) -> WorstViolation | None:
-        """Rechecks the history with only `chosen_reads` as its reads. Returns a `rule` violation if it is invalid."""
+        """Checks the history again, keeping all updates but only the reads in `chosen_reads`.
+
+        Returns a violation of the kind `rule` if that smaller history is still invalid, and otherwise None.
+        """
         is_included = np.ones(len(selection), np.bool_)
         is_included[encoded.rows[np.setdiff1d(reads, chosen_reads)]] = False
         subset = SelectedOperations(selection.history_columns, {}, selection.rows[is_included])
@@ -291,7 +306,8 @@ def _classify_large_register(
 
     worst = check_with_reads(rules.REPLACED_TWICE, reads[:0])
     if worst is None and len(reads):
-        # An update may be lost if the final reads all return the same outdated value.
+        # Look for a lost update. It shows as a run of reads at the end of the history that all return the same old
+        # value, even after the last update was acknowledged.
         final_run = reads[np.flatnonzero(observed != observed[-1]).max(initial=-1) + 1 :]
         last_acknowledgement = encoded.returned[is_update & (encoded.returned != NEVER)].max(initial=BEFORE_ALL)
         late_reads = final_run[encoded.invoked[final_run] > last_acknowledgement]

@@ -169,9 +169,10 @@ def _describe_fifo_violation(puts: Sequence[Op], takes: dict[Hashable, Op]) -> s
 
 
 def _was_dequeued_out_of_order(first: Op, second: Op, takes: dict[Hashable, Op]) -> bool:
-    """Checks whether the element of the enqueue `second` was dequeued, although `first` was enqueued before it.
+    """Checks whether the element of the enqueue `second` was dequeued, although that of `first` was enqueued earlier.
 
-    The return of either the enqueue or the dequeue of an element proves that it had been enqueued.
+    The first element was certainly enqueued earlier if its enqueue returned before `second` was invoked. The same holds
+    if its dequeue returned by then, because an element can only be dequeued after it was enqueued.
     """
     first_ops = (first, takes.get(freeze(first.value)))
     returns = [op.returned for op in first_ops if op is not None and op.returned is not None]
@@ -273,9 +274,9 @@ def _diagnose_counter(model: Counter, impossible: Op, prefix: Sequence[Op]) -> D
 
 
 def _diagnose_mutex(impossible: Op, prefix: Sequence[Op]) -> Diagnosis | None:
-    """Looks for a period with more acquires than the releases between them allow, or vice versa.
+    """Looks for a period in which a lock was acquired too often for the number of releases, or the other way around.
 
-    Acquires and releases alternate, so n acquires need at least n - 1 releases between them.
+    Acquires and releases must alternate. For example, 3 successful acquires need at least 2 releases between them.
     """
     same_kind = [op for op in prefix if op.f == impossible.f and op.returned is not None]
     same_kind.sort(key=lambda op: -op.invoked)

@@ -163,7 +163,8 @@ def _explain_worst_object(
 
     ops_by_key = {other_key: invalid_object.operations for other_key, invalid_object in invalid.items()}
     if violations[key].operations is ops_by_key[key]:
-        # Reuse the `Op` objects in `location.operations`, so that they need not be built from the arrays again.
+        # A large history is stored as arrays, and creating `Op` objects from them is slow. Those in
+        # `location.operations` may already have been created, so reuse them.
         ops_by_key[key] = location.operations
     verdict.rule = violations[key].rule or ""
     verdict.key = key
@@ -224,7 +225,7 @@ def _locate_failure(model: Model, key: Hashable, violation: WorstViolation, mete
 
 
 def _should_use_arrays(model: Model, operations: Sequence[Op]) -> bool:
-    """Checks whether the object is a register that is large enough for the compiled code to pay off."""
+    """Returns whether to analyze the object with NumPy and numba, whose startup cost only pays for a large register."""
     return len(operations) >= choose_linearizability_algorithm.MIN_OPS_FOR_COMPILED_SEARCH and isinstance(
         model, Register
     )
@@ -314,7 +315,8 @@ def _core_from_diagnosis(
 
 
 def _core_from_evidence(model: Model, failure: FirstFailure, meter: BudgetMeter) -> MinimalCore | None:
-    # Finding the write of each value requires `Model.effect` to describe every operation.
+    # The code below adds the write of each value that was read. It can only find those writes if `Model.effect` says,
+    # for every operation, which value it reads and which it writes.
     if not failure.evidence or any(model.effect(op) is None for op in failure.prefix):
         return None
     candidates = minimal_counterexample.add_source_writes_to_evidence(model, failure, failure.evidence)
@@ -349,7 +351,8 @@ def _store_analysis_in_verdict(
         diagnosis = diagnosis._replace(reason="; ".join(filter(None, [diagnosis.reason, mismatch])))
     verdict.explanation = compose_violation_message(model, failure.impossible, analysis._replace(diagnosis=diagnosis))
 
-    # If a failed update wrote the observed value, that update is a more likely source than a different initial value.
+    # If the counterexample contains a failed update, the store probably applied that update despite reporting a
+    # failure. That explains the unexpected value, so do not suggest that the user gave the wrong initial value.
     if core is not None and any(op.type == FAIL and not model.observes(op) for op in core.operations):
         return
     hint = initial_value_hint.suggest_initial_value(model, failure, ops_by_key, meter)
@@ -358,9 +361,11 @@ def _store_analysis_in_verdict(
 
 
 def _refine_diagnosis(model: Model, impossible: Op, diagnosis: Diagnosis, object_rule: str) -> Diagnosis:
-    """Relabels the diagnosis as a lost update or a stale read, if the object's full history shows that it is one.
+    """Corrects the kind of violation in a diagnosis, using what happened later in the history.
 
-    `object_rule` is the most severe kind of violation in the full history. "Stale read" only replaces a vague label.
+    The diagnosis only covers the history up to the first impossible response, where a lost update still looks like a
+    stale read. `object_rule` is the most severe kind of violation in the object's full history. If that is a lost
+    update, the diagnosis becomes one. If it is a stale read, it only replaces the unspecific kinds in `_VAGUE_RULES`.
     """
     if object_rule == rules.LOST:
         reason = diagnosis.reason

@@ -187,7 +187,10 @@ class _ProbeModel(Model):
 
 
 def _make_state_probe_op(impossible: Op, state: State) -> Op:
-    """Returns a read-only operation that is legal only in `state`, and runs at the same time as `impossible`."""
+    """Returns an artificial read that tests whether the operation `impossible` could have seen `state`.
+
+    The read has the same start and end as that operation, and is legal only if the object is in `state`.
+    """
     return msgspec.structs.replace(impossible, f=_PROBE, value=state, type=OK, result=None, error=None)
 
 

@@ -49,7 +49,7 @@ class FirstFailure(NamedTuple):
 
     @property
     def is_certain(self) -> bool:
-        """True if the history before this event is proved to be linearizable."""
+        """True if this is proved to be the first violation, because the history before it was found linearizable."""
         return isinstance(self.outcome_before, Valid)
 
 
@@ -163,7 +163,8 @@ def _build_failure(
     prefix = truncate_history_at(model, relevant, end)
     in_prefix = {op.invoked for op in prefix}
     if not all(op.invoked in in_prefix and (op.returned or 0) <= end for op in evidence):
-        # The operations in `evidence` are not all complete in this prefix, so they may prove nothing about it.
+        # `evidence` holds the operations that the checking algorithm blamed. Some of them are missing from the history
+        # up to `end`, or return only later. So they may describe a later violation than this one, and are discarded.
         evidence = ()
     return FirstFailure(key, relevant, impossible, prefix, tuple(evidence), outcome_before)
 

@@ -90,9 +90,10 @@ def _describe_rechecked_objects(invalid: _OpsByKey, sample_size: int) -> str:
 def _make_model_with_unknown_initial_value(
     model: Versioned | ResultCheckingModel, failure: FirstFailure
 ) -> Model | None:
-    """Returns a variant of the model that accepts any initial value, or None if there is no such variant.
+    """Returns a variant of the model that accepts any initial value, to test whether a wrong one caused the violation.
 
-    Also returns None if the violation is a refused update, because the variant would not check that update.
+    Returns None if there is no such variant. It also returns None if the violation is an update that the store refused,
+    such as a cas that returned false: the variant would not check whether that refusal was justified.
     """
     if isinstance(model, Versioned):
         return model.with_unknown_start()
@@ -131,7 +132,8 @@ def _guess_initial_values(model: Model, failure: FirstFailure, invalid: _OpsByKe
     elif isinstance(model, OwnerLock) and impossible.f == "release":
         yield get_lock_client_id(impossible)
     elif isinstance(model, ElementSet):
-        # Each invalid object is one element of the set. Guess that these elements were present from the start.
+        # Each element of a set is checked separately, so `invalid` has one entry per element with a violation. Guess
+        # that those elements were in the set from the start.
         yield [thaw(element) for element in model.init] + [operations[0].value for operations in invalid.values()]
     elif isinstance(model, ElementContainer):
         all_ops = invalid[failure.key]
@@ -149,7 +151,10 @@ def _has_producer(model: Model, operations: Sequence[Op], state: State) -> bool:
 
 
 def _guess_initial_contents(model: Model, impossible: Op, prefix: Sequence[Op]) -> Iterator[Any]:
-    """Guesses the initial value of a counter or collection by subtracting the known updates from a read's result."""
+    """Guesses what a counter or collection held at the start, from the result of the impossible read.
+
+    For example, if a counter read returned 12 after adds that sum to 2, the counter may have started at 10.
+    """
     if isinstance(model, Counter) and impossible.f == "read":
         adds = [op for op in prefix if op.f == "add"]
         completed_sum = sum(op.value for op in adds if op.returned is not None and op.returned < impossible.invoked)
@@ -164,7 +169,11 @@ def _guess_initial_contents(model: Model, impossible: Op, prefix: Sequence[Op]) 
 
 
 def _strip_suffixes(text: str, suffixes: set[str]) -> str:
-    """Strips `suffixes` from the end of the text, in any order and each at most once. Modifies `suffixes`."""
+    """Removes appended strings from the end of `text`, to find out what the text was before the appends.
+
+    For example, "xab" with the suffixes "a" and "b" gives "x". Each suffix is used at most once, and is then removed
+    from the set `suffixes`.
+    """
     while True:
         suffix = next(filter(text.endswith, suffixes), None)
         if suffix is None:

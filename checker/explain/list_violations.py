@@ -179,7 +179,9 @@ def diagnose_missing_elements(
 
 def _diagnose_wrong_order(elements: _Elements, impossible: Op, appends: _Appends) -> Diagnosis | None:
     """Looks for two elements whose order in the list contradicts the real-time order of their appends."""
-    latest: Op | None = None  # Among the appends of the elements seen so far, the one that was invoked last.
+    # The loop walks the list from the front. Of the appends of all elements so far, `latest` is the one that began
+    # last.
+    latest: Op | None = None
     for element in elements:
         append = _find_first_append(appends, element)
         if append is None:

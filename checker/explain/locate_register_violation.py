@@ -87,9 +87,10 @@ class EncodedObject:
         return encoded.select(np.flatnonzero((encoded.kinds[:count] != OpKind.READER) | (returned != NEVER)), returned)
 
     def decode_state(self, state_index: int) -> State:
-        """Converts a state number from the arrays back into the model's state.
+        """Returns the model's state for a number that stands for it in the arrays.
 
-        The state is recovered from an operation that writes or reads it.
+        There is no lookup table, so this finds an operation that writes or reads that state, and takes the state from
+        there.
         """
         if state_index == self.encoded.initial_state:
             return self.model.init
@@ -121,7 +122,7 @@ class EncodedFailure(NamedTuple):
 
     @property
     def prefix_length(self) -> int:
-        """The length of the linearizable prefix before the violation, or 0 if no linearization of it was found."""
+        """The number of operations that were linearized before the violation, or 0 if no valid order was found."""
         if self.order is None:
             return 0
         return len(self.order)
@@ -206,7 +207,8 @@ def _locate_with_sweep(register: EncodedObject, evidence: Sequence[Op], meter: B
     if len(evidence) == 1 and evidence[0].returned is not None:
         suspect = next(iter(np.flatnonzero(encoded.invoked == evidence[0].invoked).tolist()), None)
     for _ in range(_MAX_SWEEPS):
-        # Do not merge equivalent states: that optimization looks at later events, and could hide the first violation.
+        # Turn off `merging`, an optimization that treats all values that no later operation expects as one. It looks
+        # ahead at later events, so it could hide the first violation.
         sweep = CompiledSweep(encoded, None, meter, _MAX_SWEEP_WIDTH, reductions=Reductions(merging=False))
         possible = None
         if suspect is not None:
@@ -239,9 +241,10 @@ def _linearize_before_failure(register: EncodedObject, impossible_index: int, me
 def _find_observable_states(
     register: EncodedObject, op_index: int, sweep: CompiledSweep, meter: BudgetMeter
 ) -> PossibleStates:
-    """Returns the register states that the operation `op_index` could have observed.
+    """Returns the values that the register could have held while the operation `op_index` was running.
 
-    The caller must have paused the search `sweep` at the invocation of that operation.
+    `sweep` is a linearizability search that processes the events in order. It must have been run up to the invocation
+    of that operation, and no further.
     """
     encoded = register.encoded
     end = encoded.returned[op_index]
@@ -253,7 +256,8 @@ def _find_observable_states(
     np.maximum.at(last_producer_return, states, returned)
     last_producer_return[encoded.initial_state] = max(BEFORE_ALL, last_producer_return[encoded.initial_state])
 
-    # Rule out states that were certainly overwritten before the operation was invoked.
+    # Rule out values that were certainly overwritten. That is so if some update began after every write of the value
+    # had returned, and itself returned before this operation began. `horizon` is the latest start of such an update.
     horizon = int(encoded.invoked[updates][returned < encoded.invoked[op_index]].max(initial=BEFORE_ALL))
     candidates = np.flatnonzero(last_producer_return >= horizon)
     candidates = candidates[np.argsort(-last_producer_return[candidates], kind="stable")]
@@ -296,8 +300,10 @@ def extract_operations_around_failure(failure: EncodedFailure, key: Hashable) ->
         old_ops += producers[latest].tolist()
         producers = np.delete(producers, latest)
 
-    # Also keep the first old operation that observed the same value as the non-linearizable operation.
-    # Do the same for the value of each indeterminate update: once its value was seen, it cannot take effect later.
+    # Old reads matter in two cases, so also keep the first old operation that observed each of these values:
+    # - The value that the non-linearizable operation observed.
+    # - The value of a recent update with an unknown outcome. If that value was already seen, the update took effect
+    #   back then, and cannot be used to explain a later read.
     indeterminate = recent[encoded.returned[recent] > end]
     states = np.append(encoded.produces[indeterminate], encoded.requires[failure.impossible_index])
     observers = np.flatnonzero(is_old & np.isin(encoded.requires, states[states != NONE]))
@@ -323,7 +329,8 @@ def find_possible_states_at_failure(
     for op, effect in zip(window.prefix, effects, strict=True):
         is_old_cas = op.f == "cas" and op.type == OK and (op.returned or 0) <= window.window_start
         if is_old_cas and effect and effect.requires not in produced:
-            # The write of this cas's expected value was dropped from the history, so treat the cas as a plain write.
+            # Only a part of the history is kept here, and it lacks the write of the value that this cas expected. The
+            # cas would therefore look impossible. Replace it with a plain write of its new value.
             prefix.append(msgspec.structs.replace(op, f="write", value=op.value[1]))
         else:
             prefix.append(op)

@@ -70,7 +70,11 @@ def copy_model_with_initial_state(model: Model, state: State) -> Model:
 
 
 def list_initial_states_to_try(model: Model, operations: Sequence[Op]) -> list[State]:
-    """Returns the initial states worth trying: each state that an operation requires, plus a dummy for all others."""
+    """Returns enough initial states to decide whether the operations are linearizable from any state at all.
+
+    These are the states that some operation expects, such as the result of a read. All other states behave alike, so
+    one dummy state stands for them.
+    """
     effects = (model.effect(op) for op in operations)
     required = (effect.requires for effect in effects if effect is not None and effect.requires is not NOTHING)
     return [*dict.fromkeys(required), _OTHER_STATE]
@@ -79,10 +83,11 @@ def list_initial_states_to_try(model: Model, operations: Sequence[Op]) -> list[S
 def shrink_to_minimal_counterexample(
     model: Model, failure: FirstFailure, candidates: Sequence[Op], meter: BudgetMeter, *, from_any_state: bool = False
 ) -> MinimalCore | None:
-    """Shrinks `candidates` to a minimal counterexample. Returns None unless they are non-linearizable on their own.
+    """Shrinks the operations in `candidates` to a minimal counterexample.
 
-    A candidate that was invoked after the violation counts as indeterminate. A failed candidate is kept only to show
-    that it cannot be the source of a value.
+    Returns None if the candidates alone do not show a violation. A candidate that was invoked after the violation is
+    treated as if it had timed out. A candidate that failed is not checked, but is added to the result, so that the user
+    sees that a value was read although its write had failed.
     """
     candidate_positions = {op.invoked for op in candidates}
     inside = [op for op in failure.prefix if op.invoked in candidate_positions]
@@ -132,7 +137,9 @@ def search_for_minimal_counterexample(model: Model, failure: FirstFailure, meter
         if core is not None:
             return _verify_core_by_brute_force(model, core)
     if failure.window_start >= 0:
-        return None  # Old operations were dropped from this history, so it cannot be checked from the initial state.
+        # `failure.prefix` holds only the recent part of a long history. The check below starts from the initial state,
+        # so it would need the older operations too.
+        return None
     is_invalid = _make_invalidity_check(model, meter, from_any_state=False)
     if not is_invalid(failure.prefix):
         return None
@@ -178,9 +185,10 @@ def _make_invalidity_check(model: Model, meter: BudgetMeter, *, from_any_state: 
 
 
 def _search_core_in_recent_operations(model: Model, failure: FirstFailure, meter: BudgetMeter) -> MinimalCore | None:
-    """Looks for a counterexample among the last operations before the violation, from any starting state.
+    """Looks for a counterexample in just the last operations before the violation, which is faster than using all.
 
-    The operations tried are called the window. The model must define `effect` for each of them.
+    These operations are called the window. The state at the start of the window is unknown, so a counterexample must be
+    invalid from every starting state. The model must define `effect` for each operation in the window.
 
     This is sound for the following reason. Take any linearization, and let s be its state at the start of the window.
     Its remainder is a linearization, starting from s, of the operations that were invoked later and some of the updates
@@ -266,10 +274,11 @@ def _weaken_chunk(model: Model, operations: Sequence[Op], start: int, stop: int,
 
 
 def _drop_unobservable_operations(model: Model, operations: Sequence[Op]) -> list[Op]:
-    """Drops the indeterminate operations whose effect no other operation observes.
+    """Drops each update with an unknown outcome whose value no other operation saw.
 
-    Nothing is dropped unless the model defines `effect` for every operation. `search/resolve_info_ops.py` proves that
-    this does not change the verdict (reduction 5).
+    Such an update may simply never have happened, so dropping it does not change the verdict. The proof is in
+    `search/resolve_info_ops.py` (reduction 5). Nothing is dropped unless `Model.effect` says, for every operation,
+    which value it reads and which it writes.
     """
     lifetimes = collect_value_lifetimes(model, operations)
     if not lifetimes.is_assignment_form:

@@ -59,10 +59,10 @@ class ValueLifetimes(NamedTuple):
         return effect is not None and effect.requires is not NOTHING and get_produced_state(effect) is not NOTHING
 
     def required_states(self) -> set[State]:
-        """Returns the states that must have occurred.
+        """Returns the values that the register must have held at some point.
 
-        A state must have occurred if a completed operation observed it. The states that its producers require, such as
-        the expected value of a cas, are included too.
+        These are the values that a completed operation observed. If a cas writes such a value, then the value that this
+        cas expects is included too, and so on.
         """
         required = {state for state, lifetime in self.by_state.items() if lifetime.observers}
         stack = list(required)
@@ -143,7 +143,9 @@ def group_writes_with_their_reads(lifetimes: ValueLifetimes) -> list[ValueBlock]
             if old_state is NOTHING:
                 roots.append((state, op))
             elif replaced_by.setdefault(old_state, op) is not op:
-                return None  # Two cas operations replaced the same value.
+                # Two cas operations expected the same old value. The chain of values would fork, so it cannot form a
+                # `ValueBlock`.
+                return None
     return [_build_block(lifetimes, replaced_by, state, write) for state, write in roots]
 
 
@@ -157,7 +159,8 @@ def _build_block(lifetimes: ValueLifetimes, replaced_by: dict[State, Op], state:
     if write is None:
         block.first_return = BEFORE_ALL
     producer = write
-    # For each value in the cas chain, the position at which a write or read of that value first returned.
+    # The block's values, in the order in which cas operations replaced them. Each is paired with the earliest position
+    # in the history at which a write or a read of it returned.
     chain: list[tuple[State, int]] = []
     while True:
         members = [op for op in lifetimes.lifetime_of(state).observers if not lifetimes.is_replacement(op)]
@@ -187,7 +190,9 @@ def _build_block(lifetimes: ValueLifetimes, replaced_by: dict[State, Op], state:
 def find_legal_read_values(
     lifetimes: ValueLifetimes, blocks: Sequence[ValueBlock], invoke_position: int
 ) -> tuple[list[State], list[State]]:
-    """Returns the values that an extra read could legally return, if it started at `invoke_position` and finished last.
+    """Answers the question: which values could a read have returned, given the other operations?
+
+    The read is assumed to start at `invoke_position`, and to finish after all other events.
 
     There are two lists. The first has values that belong to `blocks` (see `ValueBlock`). The second has values that
     only indeterminate updates produce, and that no operation has observed.
@@ -202,11 +207,11 @@ def find_legal_read_values(
     it requires.
     """
     unobserved = _group_unobserved_updates(lifetimes)
-    # These values come only from indeterminate updates, and nobody has read them.
-    # Each maps to the last invocation position of its `ValueBlock`, or to BEFORE_ALL if that does not matter.
+    # Collects the values that only updates with an unknown outcome wrote, and that nobody has read. Each maps to the
+    # position of the last invocation in its `ValueBlock`, or to BEFORE_ALL if that position does not matter.
     extra_values = {get_produced_state(lifetimes.effects[op.invoked]): BEFORE_ALL for op in unobserved.get(NOTHING, ())}
-    # A `ValueBlock` must precede the read if one of its operations returned before the read was invoked.
-    # `horizon` is the last invocation among all the blocks that must precede the read.
+    # A block is a write with the reads and cas operations that depend on it. If one of them returned before our read
+    # began, the whole block must be linearized before the read. `horizon` is the last invocation in all such blocks.
     horizon = max(
         (block.last_invocation for block in blocks if block.first_return < invoke_position), default=BEFORE_ALL
     )
@@ -214,7 +219,8 @@ def find_legal_read_values(
 
     def can_extend(block: ValueBlock, last_invocation: int) -> bool:
         if block.first_return < horizon and block.last_invocation < horizon:
-            # With the read added, this block would have to be both before and after some other block.
+            # Some other block must come after this one, and also before the read. That block overwrites this one's
+            # values, so the read cannot return them.
             return False
         return not any(
             other.first_return < last_invocation and block.first_return < other.last_invocation
@@ -253,10 +259,13 @@ def _group_unobserved_updates(lifetimes: ValueLifetimes) -> dict[State, list[Op]
 def _find_values_reachable_by_cas(
     lifetimes: ValueLifetimes, unobserved: dict[State, list[Op]], last_value: State, last_invocation: int
 ) -> dict[State, int]:
-    """Returns the values that a chain of timed-out cas operations could have produced, starting from `last_value`.
+    """Returns the values that timed-out cas operations could have turned `last_value` into.
 
-    Only cas operations in `unobserved` are used. Each value maps to the position of the last invocation that is needed
-    to reach it, which is at least `last_invocation`. If several chains reach a value, the smallest position wins.
+    For example, with a cas from 1 to 2 and a cas from 2 to 3, the value 1 can become 2 or 3. Only the cas operations in
+    `unobserved` are used.
+
+    Each value maps to the earliest position in the history at which it can appear: the position by which every cas on
+    the way to it has been invoked, but at least `last_invocation`.
     """
     earliest: dict[State, int] = {}
     stack = [(last_value, last_invocation)]

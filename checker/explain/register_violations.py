@@ -62,7 +62,11 @@ def diagnose_register_violation(
 def _diagnose_superseded_producers(
     lifetimes: ValueLifetimes, impossible: Op, producers: Sequence[Op]
 ) -> Diagnosis | None:
-    """Looks for an update that overwrote the observed value: after all writes of it, and before it was observed."""
+    """Looks for proof that the value which `impossible` saw had already been overwritten.
+
+    `producers` are all the writes of that value. The proof is another update that began after all of them had returned,
+    and that returned before `impossible` began.
+    """
     if not producers:
         return None
     last_return = max(op.returned or NEVER for op in producers)
@@ -132,9 +136,10 @@ class _Overwrite(NamedTuple):
 
 
 def _diagnose_overwritten_value(lifetimes: ValueLifetimes, impossible: Op, observed: State) -> Diagnosis | None:
-    """Looks for a newer value that had replaced the observed one before the failing operation was invoked.
+    """Explains a stale value: finds a newer value that had replaced it before the operation `impossible` began.
 
-    If there are several, this picks the one whose proof needs the fewest operations, and among those the most recent.
+    If several newer values qualify, the one that takes the fewest operations to demonstrate is chosen, to keep the
+    explanation short. Among those, the most recent one wins.
     """
     overwrites = _find_overwrites(lifetimes, impossible, observed)
     if not overwrites:
@@ -158,7 +163,8 @@ def _diagnose_overwritten_value(lifetimes: ValueLifetimes, impossible: Op, obser
 
 def _find_overwrites(lifetimes: ValueLifetimes, impossible: Op, observed: State) -> list[_Overwrite]:
     old = lifetimes.lifetime_of(observed)
-    # Once a write or a read of the observed value has returned, that value must have been in the register.
+    # Find a position by which the observed value had certainly entered the register: the first return of a write or a
+    # read of that value.
     completed = [op for op in old.all_operations() if op is not impossible and op.returned is not None]
     first_completed = min(completed, key=lambda op: op.returned or 0, default=None)
     if not old.producers:

@@ -8,8 +8,8 @@ STALE = "stale-read"
 STALE_VALUE = "stale-refusal"  # A cas was refused because of an outdated value.
 REFUSED_WRONGLY = "wrong-refusal"  # A cas was refused although it found the value that it expected.
 LOST = "lost-update"  # An acknowledged update appears in no later response.
-# An acknowledged write of a transaction, or a message in a log, was lost.
-# This is not called "lost-update", which in Elle means that two transactions replaced the same version.
+# An acknowledged write of a transaction, or a message in a log, was lost. The name "lost-update" is avoided here
+# because Elle uses it for another anomaly: two transactions that both read and overwrite the same version.
 LOST_WRITE = "lost-write"
 REFUSED = "refused-update-happened"
 TWICE = "update-happened-twice"
@@ -41,7 +41,8 @@ GENERAL = (REPLACED_TWICE, DIVERGED, NO_ORDER, STALE)
 _LOSSES = {LOST, LOST_WRITE, "lost"}
 _UNEXPECTED_VALUES = {
     *(INVENTED, EARLY, REFUSED, TWICE, ABSURD),
-    *("garbage-read", "G1a", "dirty-update", "duplicate-elements"),  # These anomalies occur in transactions.
+    # Elle's names for transaction anomalies in which data appears that should not exist.
+    *("garbage-read", "G1a", "dirty-update", "duplicate-elements"),
     *("unexpected", "duplicated", "duplicate"),  # These anomalies occur in queues, sets and logs.
 }
 _STALE_RESPONSES = {

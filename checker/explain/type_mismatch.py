@@ -30,7 +30,8 @@ def describe_type_mismatch(model: Model, impossible_op: Op, all_ops: Sequence[Op
     To find out whether this is the only problem, the history is checked again with numeric strings converted.
     """
     if isinstance(model, EtcdModel | Versioned):
-        # These models compare version numbers, which could be mistaken for stored values of the wrong type.
+        # The responses of these models also contain version numbers. Version 6 next to a stored string "6" would look
+        # like a value that changed its type, so skip this check.
         return None
     mismatch = _find_mismatch(impossible_op, all_ops)
     if mismatch is None:

@@ -48,7 +48,8 @@ def _diagnose_versioned_key(model: Versioned, impossible: Op, prefix: Sequence[O
     if impossible.f in READS or not any(map(model.is_exclusive, call.conditions)):
         return None
     if any(op.f in DELETES for op in prefix):
-        # After a delete, the same condition can hold again, so two successful writes with that condition are legal.
+        # The code below reports two successful writes with the same condition, such as "the key does not exist". But
+        # after a delete, such a condition can be true a second time, so both writes may be legal.
         return None
     for op in prefix:
         other = model.layout.parse_call(op)

@@ -63,10 +63,10 @@ def compose_violation_message(model: Model, impossible_op: Op, analysis: Failure
 
 
 def _describe_contradiction(model: Model, impossible: Op, possible: PossibleStates) -> str:
-    """Returns a phrase such as "every order of the operations leaves 2", which lists the possible states.
+    """Describes what the operation should have seen, such as "every order of the operations leaves 2".
 
-    The states are not listed if the failing operation needs one of them. That can happen: a cas may find the value that
-    it expects, and still be impossible because of its effect on the operations after it.
+    Sometimes the operation did see a possible value. For example, a cas may find the value that it expects, but write
+    one that contradicts other operations. Listing the possible values would then confuse, so a general phrase is used.
     """
     contradicts_itself = isinstance(model, Register) and impossible.type == FAIL and model.effect(impossible) is None
     if _could_observe(model, possible, impossible) or contradicts_itself:

@@ -90,7 +90,8 @@ def _get_extra_field(op: Op, name: str) -> Any:
 
 
 def _apply_status_field(history: History, name: str) -> History:
-    # For functions whose successful calls record a status, a call with no status and no result got no response.
+    # Find the functions whose successful calls record an HTTP status. If another call of such a function has neither a
+    # status nor a result, it must have received no response.
     functions_with_status = {
         op.f for op in history if http_status_to_outcome(status_code(_get_extra_field(op, name))) == OK
     }

@@ -91,7 +91,8 @@ def _write_atomically(histories: dict[str, History], write: HistoryFileWriter, s
             with open(temporary_path, "wb") as file:
                 messages = write(histories[target], file)
             if len(histories) > 1:
-                # Drop the details after the colon, so that messages of the same kind from different files are equal.
+                # Many files may report the same kind of loss, with different details after a colon. Cut those details
+                # off, so that the duplicate messages can be merged.
                 messages = [message.partition(": ")[0] for message in messages]
             losses += messages
         for target, temporary_path in temporary_paths.items():
@@ -138,7 +139,8 @@ def _split_by_key(history: History, target: str) -> dict[str, History]:
     for key, operations in operations_by_key.items():
         if isinstance(key, str) and _path_for_key(target, key) not in histories:
             path = _path_for_key(target, key)
-        else:  # Strings are quoted here, so the key "7" does not overwrite the file of an earlier key 7.
+        else:
+            # The keys 7 and "7" would get the same file name. If that name is taken, the string keeps its quotes.
             path = _path_for_key(target, format_frozen_value(key))
         histories[path] = History(operations)
     return histories

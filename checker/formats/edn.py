@@ -92,7 +92,9 @@ class _EdnParser:
             return token[1:-1]
         if first == "#":
             if token.startswith("##"):
-                # ##NaN and ##Inf stay strings. A float NaN would not equal itself, and nil is a different value.
+                # Keep ##NaN and ##Inf as strings. The checker compares values for equality, and a float NaN does not
+                # equal itself, so a read of it would never match its write. None would be wrong too, because it stands
+                # for nil.
                 return token
             return self.parse_next_form(token)
         if token in _CONSTANTS:
@@ -158,7 +160,9 @@ class _EdnParser:
 
     def _decode_escape(self, match: re.Match[str]) -> str:
         code = match[1]
-        if len(code) > 3:  # A Unicode escape or a surrogate pair, which JSON writes in the same way.
+        if len(code) > 3:
+            # This is a Unicode escape such as \u00e9, or two of them. JSON has the same syntax, so its parser decodes
+            # it.
             return str(json.loads(f'"\\{code}"'))
         if code.isdecimal():
             return chr(int(code, 8))

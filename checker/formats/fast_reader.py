@@ -66,8 +66,8 @@ class FastEvent(msgspec.Struct, gc=False, forbid_unknown_fields=True):
     node: str | UnsetType | None = UNSET
     op: str | None = None
     workload: str | None = None
-    # The event's non-standard fields. Only `jsonl.convert_to_fast_reader_event` sets this attribute.
-    # Its JSON name is one that no file uses, so msgspec never fills it in while decoding.
+    # The event's non-standard fields, which `jsonl.convert_to_fast_reader_event` stores here. msgspec must not fill
+    # this attribute from a JSON field called "extra", so it is given a JSON name that no file uses.
     extra: dict[str, Any] | None = msgspec.field(default=None, name="extra fields of the event")
 
 
@@ -94,8 +94,8 @@ class FastHistoryBuilder:
         self._last_index = -1
         self._open_rows: dict[int, int] = {}  # The row of each process's pending operation.
         self._skipped = IgnoredTally()
-        # True if some `fail` or `info` event has a list value that differs from the value of its invocation.
-        # Such a list may be a [key value] pair, and the fast reader cannot split it.
+        # True if a `fail` or `info` event has a list as its value, and its invocation had a different value. If the
+        # history turns out to use [key value] pairs, only the general reader can separate the key from such a list.
         self._has_differing_list_value = False
 
     def add_events(self, events: Sequence[FastEvent], lines: Iterable[int]) -> None:
@@ -203,7 +203,8 @@ class FastHistoryBuilder:
     def _function_code(self, f: str) -> int:
         code = self._builder.names.get(f)
         if code is None:
-            if f.startswith(":"):  # The fast reader does not strip the colon from an EDN keyword.
+            if f.startswith(":"):
+                # A name such as ":read" must become "read". Only the general reader does that, so fall back to it.
                 raise FastPathError
             code = self._builder.intern_function(f)
         return code

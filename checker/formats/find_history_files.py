@@ -40,7 +40,10 @@ def list_history_files(path: Path) -> list[Path]:
 
 
 def list_unread_files(path: Path, files_read: list[Path]) -> list[Ignored]:
-    """Lists the entries of a folder that were not read. Nothing is listed for the folder of a Splitbrain run."""
+    """Lists the entries of a folder that were not read, so that the user can be told that they were not checked.
+
+    A folder that Splitbrain itself wrote for a test run gives an empty list, because its other files are not histories.
+    """
     if not path.is_dir() or (files_read == [path / "history.jsonl"] and (path / "run.json").is_file()):
         return []
     client_files_by_name: dict[str, list[Path]] = defaultdict(list)
@@ -54,7 +57,8 @@ def list_unread_files(path: Path, files_read: list[Path]) -> list[Ignored]:
             if entry.is_dir():
                 name += "/"
             other_entries.append(Ignored(IgnoredKind.FILE, name))
-    # List the unread per-client files first: they matter most, because they hold responses, such as etcd watches.
+    # Put the unread files in the `client-*` folders first. They hold responses that went unchecked, such as the events
+    # of etcd watches, so the user most needs to know about them.
     return [*(_summarize_client_files(files) for files in client_files_by_name.values()), *other_entries]
 
 

@@ -237,7 +237,8 @@ def _read_event_format(source: Source, file_format: Format, *, allow_torn_tail: 
     """Tries the format's fast reader, if it has one, and falls back to the general reader."""
     uses_field_aliases = _detect_field_aliases(source, file_format)
     if file_format.read_fast is not None and not uses_field_aliases:
-        # On a RecursionError, the general reader reports which line is nested too deeply.
+        # If the fast reader fails, fall through to the general reader. That includes a RecursionError from a deeply
+        # nested value, because the general reader can tell the user which line it is in.
         with suppress(FastPathError, RecursionError):
             return _ensure_nanoseconds(file_format.read_fast(source), source)
     try:
@@ -322,7 +323,10 @@ def _has_integer_update_result(event: Mapping[str, Any]) -> bool:
 
 
 def _ensure_nanoseconds(history: History, source: Source) -> History:
-    """Converts integer times to nanoseconds. Files with a "t" field come from Splitbrain and already use them."""
+    """Converts the history's integer times to nanoseconds, if they are in another unit.
+
+    Only Splitbrain's own format calls the time field "t", and it always uses nanoseconds, so it is left unchanged.
+    """
     if b'"t":' in source.head():
         return history
     return timestamps.scale_to_nanoseconds(history)
@@ -439,8 +443,9 @@ def _pair_keyed_events(events: NumberedEvents) -> History:
 
 
 def _split_keys_from_operations(history: History) -> History:
-    """Splits [key value] pairs in a history that was read from a table, as the general reader does for events."""
-    columns = history.columns  # This also raises an error if a value is nested too deeply.
+    """If the values in a table are Jepsen-style [key value] pairs, moves each key into the operation's `key` field."""
+    # The first access to `columns` encodes all values as arrays, which raises an error if one is nested too deeply.
+    columns = history.columns
     if columns.key[:1].any() or not has_key_value_pairs(columns):
         return history
     return History(_split_key_from_operation(op) for op in history).with_notes_of(history)

@@ -40,7 +40,9 @@ class Source:
             if not Path(data).is_file():
                 data = _read_pipe(Path(data))
         self._data = data
-        self._is_gzip = False  # The flag starts as False so that gzip's magic number is read without decompression.
+        # `_read_prefix` decompresses the data if this flag is set. Clear it first, so that the next line sees the raw
+        # bytes.
+        self._is_gzip = False
         self._is_gzip = self._read_prefix(len(GZIP_MAGIC)) == GZIP_MAGIC
         encoding_match = _WIDE_ENCODING.match(self._read_prefix(4))
         if encoding_match is not None and encoding_match.lastgroup is not None:
@@ -64,7 +66,10 @@ class Source:
         return _concatenate_chunks(self._read_chunks())
 
     def blocks(self) -> Iterator[bytes]:
-        """Yields blocks of whole lines, without a byte order mark. The last line may lack its newline."""
+        """Yields the text in large pieces that end at line boundaries. A leading byte order mark is removed.
+
+        Only the last piece may end without a newline.
+        """
         pending: list[bytes] = []
         for number, chunk in enumerate(self._read_text_chunks()):
             if number == 0:
@@ -155,7 +160,11 @@ def _concatenate_chunks(chunks: Iterator[bytes]) -> bytes:
 
 
 def _read_pipe(path: Path) -> bytes:
-    """Buffers a file that can be read only once. This counts against the memory budget, but not the time budget."""
+    """Reads a pipe into memory, because the readers need to go over the input more than once.
+
+    The bytes count against the check's memory limit. Time spent waiting for the writer does not count against its time
+    limit.
+    """
     buffer = io.BytesIO()
     CLOCK.pause()
     try:

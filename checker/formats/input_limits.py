@@ -42,7 +42,10 @@ def raise_if_read_budget_exhausted() -> None:
 
 
 def raise_if_over_memory_budget(size_bytes: int) -> None:
-    """Raises `OutOfBudgetError` if a step that cannot be interrupted would exceed the memory budget."""
+    """Raises `OutOfBudgetError` if `size_bytes` is more than the check's memory limit.
+
+    Call it before a large allocation that cannot be interrupted once it has started.
+    """
     meter = _METER.get()
     if meter is not None and meter.budget.bytes is not None and size_bytes > meter.budget.bytes:
         raise OutOfBudgetError(

@@ -138,7 +138,7 @@ def _decode_simple_lines(lines: Sequence[str]) -> list[FastEvent]:
     if not lines:
         return []
     segments = "\n".join(lines).split('"')  # The odd-numbered segments are the contents of strings.
-    # After the split, the odd-numbered pieces are the EDN keywords and symbols.
+    # `_SYMBOLS` has a capture group, so `split` keeps its matches, the EDN keywords and symbols, at the odd indices.
     pieces = _SYMBOLS.split("\0".join(segments[::2]))
     pieces[1::2] = map(_symbols_to_json, pieces[1::2])
     segments[::2] = "".join(pieces).replace('"time":-1', '"time":null').replace(" ", ",").split("\0")
@@ -149,12 +149,15 @@ def _decode_simple_lines(lines: Sequence[str]) -> list[FastEvent]:
 def _symbols_to_json(text: str) -> str:
     """Translates a match of `_SYMBOLS` to JSON. For example, `, :type :ok` becomes `,"type":"ok"`."""
     symbols = text.strip("{, ").split(" ")
-    if text[0] not in "{,":  # Field names always follow a brace or a comma, so these symbols are values.
+    if text[0] not in "{,":
+        # In `{:f :read, :value nil}`, each field name follows a brace or a comma. This text does not, so it holds
+        # values.
         json_values = ",".join(_JSON_CONSTANTS.get(symbol, f'"{symbol}"') for symbol in symbols)
         if text[-1] == " ":
             json_values += ","
         return json_values
-    if not symbols[0].startswith(":"):  # This comma separates values, not fields.
+    if not symbols[0].startswith(":"):
+        # A field name would start with a colon. So the comma before this symbol separates list items, as in `[1, nil]`.
         return text.replace(" ", "")
     field_name = symbols[0][1:]
     values = symbols[1:]

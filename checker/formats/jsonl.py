@@ -84,7 +84,8 @@ def decode_json_lines_block(block: bytes, line_count: int) -> list[FastEvent]:
         raise FastPathError from None
     # msgspec is too lenient: it accepts empty lines, two objects on one line, and objects that span lines.
     # So require that every line starts with "{" and ends with "}", and that there is one event per line.
-    # No object can then span lines, because "}" followed by "{" is not valid JSON inside an object.
+    # That also rules out an object that spans two lines: it would contain "}" directly followed by "{", which is not
+    # valid JSON.
     opening_count = block.count(b"\n{") + block.startswith(b"{")
     closing_count = block.count(b"}\n") + block.endswith(b"}")
     if not len(events) == opening_count == closing_count == line_count:

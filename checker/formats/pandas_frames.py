@@ -99,7 +99,8 @@ def _iter_rows(frame: Any) -> Iterator[tuple[int, dict[Any, Any]]]:
 def _row_to_event(row: dict[str, Any], line: int) -> dict[str, Any]:
     """Converts a data frame row to an event, and decodes the JSON text in its `value` and `error` cells.
 
-    The `key` cell stays text, so the keys 7 and "7" become the same. Splitbrain's runs never use both.
+    The `key` cell is not decoded, so the number 7 and the string "7" are read as the same key. That is harmless for the
+    histories that Splitbrain records, which never have both.
     """
     event = {name: cell for name, cell in row.items() if name in EVENT_FIELDS and cell is not None}
     event = {name: cell for name, cell in event.items() if cell != "" or name in {"f", "key"}}

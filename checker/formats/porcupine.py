@@ -195,7 +195,8 @@ def load(source: Source) -> History:
     except (ValueError, LookupError, TypeError) as error:
         expected = '{"Partitions": [{"History": [...]}]}'
         raise HistoryError(f"not a page of Porcupine: expected {expected} ({type(error).__name__}: {error})") from None
-    if all_from_metadata:  # Splitbrain wrote this file, so the operations already have their positions in the history.
+    if all_from_metadata:
+        # Splitbrain wrote this file and saved each operation's position in the event order, so no sorting is needed.
         history = History(operations)
     else:
         history = _order_by_page_position(operations, spans)

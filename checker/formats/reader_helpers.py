@@ -118,14 +118,20 @@ def pair_invocations_with_completions(events: NumberedEvents) -> History:
 
 
 def _concurrent_interval(op: Op) -> tuple[int, int | None]:
-    """Returns an interval for the operation that overlaps the intervals of all other operations."""
+    """Returns a start and an end that make the operation concurrent with all others.
+
+    This is for histories that record only completions, in which the real start times are unknown.
+    """
     if op.type == INFO:
         return 0, None
     return 0, 1
 
 
 def _insert_invocations(completions: NumberedEvents) -> NumberedEvents:
-    """Inserts an invocation before each completion, so that the usual well-formedness checks apply."""
+    """Adds the missing invocations to a history that records only completions.
+
+    Each is inserted just before its completion. The history can then be validated and paired like any other.
+    """
     first_line = 0
     for line, event in completions:
         if event.get("type") == INVOKE and get_event_process(event) != NEMESIS:

@@ -178,9 +178,10 @@ def remove_fail_and_info_events(history: History, format_name: str) -> tuple[His
 
 
 def _start_new_process_after_info(history: History, format_name: str) -> tuple[History, list[str]]:
-    """Gives a process a new ID after each indeterminate operation, as Jepsen does.
+    """Gives a process a new ID after each operation with an unknown outcome, as Jepsen does.
 
-    In a format without `info` events that operation stays pending, so its process cannot invoke another one.
+    Some formats cannot record a timeout, so such an operation appears to be still running. A process can run only one
+    operation at a time, so its later operations need another process ID.
     """
     first_unused = next_number = int(history.columns.process.max(initial=0)) + 1
     numbers: dict[int | str, int | str] = {}

@@ -13,8 +13,9 @@ from .base import Model
 class MeaningChoice(NamedTuple):
     """One assumption about an ambiguous history, such as "the result of add is the previous value".
 
-    `--meaning subject=meaning` makes the same choice. `clause` completes the sentence "The history is valid if ...".
-    `is_guess` is true if the history would also fit another meaning, so that the verdict has to name this one.
+    That example has the `subject` "add" and the `meaning` "old", and a user can select it with `--meaning add=old`.
+    `clause` states the assumption so that it completes the sentence "The history is valid if ...". `is_guess` is true
+    if another meaning would fit the history too. The verdict must then tell the user which one was assumed.
     """
 
     subject: str

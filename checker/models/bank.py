@@ -157,14 +157,14 @@ class Bank(Model):
         return _make_balances_state(balances)
 
     def _step_first_read(self, state: _UnknownBalances, op: Op) -> State | None:
-        """Applies the first read of a bank whose initial balances are unknown.
+        """Applies the first read of a bank whose initial balances are unknown. Its result becomes the state.
 
         The read must list every account used so far. Unless balances may be negative, it must also fit the earlier
-        transfers. For example, an account that sent 5 and then received 8 must now hold at least 8.
+        transfers. For example, an account that sent 5 and then received 8 cannot have gone below 0 in between, so it
+        must now hold at least 8.
 
-        In general, let s be the net change of an account and m the lowest net change that it ever had. From an initial
-        balance b, the account never falls below b + m and ends at b + s. So a suitable b exists unless the read returns
-        less than s - m.
+        In general, let s be the net change of an account so far, and m the lowest net change that it ever had (3 and -5
+        in the example). It must have started with at least -m, so it must now hold at least s - m.
         """
         if op.type != OK:
             return state
@@ -181,9 +181,9 @@ class Bank(Model):
     def _step_transfer_before_read(self, state: _UnknownBalances, op: Op) -> State | None:
         """Applies a transfer before the first read, while the balances are still unknown.
 
-        The transfers imply minimum initial balances: an account that has sent 5 and received nothing started with at
-        least 5. The transfer is illegal if these minimums exceed the bank's total, unless negative balances are
-        allowed.
+        Even then, a transfer can be impossible, unless balances may be negative. An account that has sent 5 and
+        received nothing must have started with at least 5. If these minimums of all accounts add up to more than the
+        bank's known total, the transfer is illegal.
         """
         source, target, amount = _parse_transfer(op.value)
         source = _account_name(source)
@@ -199,7 +199,11 @@ class Bank(Model):
         return _UnknownBalances(tuple(sorted((account, *changes) for account, changes in accounts.items())))
 
     def readonly(self, op: Op) -> bool:
-        """Without initial balances, a successful read is not read-only, because the first one reveals the balances."""
+        """Returns whether the operation is a read that leaves the model's state unchanged.
+
+        If the initial balances are unknown, the model learns them from the first successful read. Such a read can
+        therefore change the state.
+        """
         return op.f == "read" and (self._has_initial_balances or op.type != OK)
 
     def describe(self, state: State) -> str:

@@ -40,10 +40,13 @@ class Start(enum.Enum):
 
 
 class Effect(NamedTuple):
-    """Describes an operation by the state that it requires and the state that it produces.
+    """Describes an operation by the state that it needs to find, and the state that it leaves behind.
 
-    A cas from a to b is (a, b). `NOTHING` means "no requirement" or "no change", so a read of v is (v, NOTHING) and a
-    write of v is (NOTHING, v). An operation that can be described in this way is said to be in *assignment form*.
+    `NOTHING` means "no requirement" in `requires`, and "no change" in `produces`. So a cas from a to b is (a, b), a
+    read of v is (v, NOTHING), and a write of v is (NOTHING, v).
+
+    An increment has no such pair, because its outcome depends on the old value. An operation that has one is said to be
+    in *assignment form*.
     """
 
     requires: Any
@@ -51,11 +54,11 @@ class Effect(NamedTuple):
 
 
 class Assignment(NamedTuple):
-    """The `Effect` of every operation in a history, as arrays with one entry per operation.
+    """The states that each operation of a history requires and produces, as arrays for the fast algorithms.
 
-    Each state is encoded as a number, and `NOTHING` as `NO_STATE`. `matters` is False for operations that no
-    linearization contains, such as failures that observed nothing. `initial` is the number of the initial state, and
-    `states` says how many state numbers there are.
+    This is the array form of `Effect`, with one entry per operation. Each state is encoded as a number, and `NOTHING`
+    as `NO_STATE`. `matters` is False for operations that no linearization contains, such as failures that observed
+    nothing. `initial` is the number of the initial state, and `states` says how many state numbers there are.
     """
 
     requires: Integers
@@ -228,7 +231,10 @@ class BuiltInModel(Model):
         return None
 
     def step(self, state: State, op: Op) -> State | None:
-        """Returns the state after the operation, or None if it is illegal. This default derives both from `effect`."""
+        """Returns the state after the operation, or None if the operation is illegal in this state.
+
+        This default uses `effect`, which says which state the operation requires and which it produces.
+        """
         effect = self.effect(op)
         if effect is None:
             if op.type == FAIL:

@@ -130,7 +130,8 @@ _ALTERNATIVES = {
     "stack": ("queue", "unordered-queue"),
     "mutex": ("reentrant-lock", "semaphore"),
     "rw-register": ("long-fork",),
-    # The number that an acquire returns may be a lease instead of a fencing token.
+    # An acquire that returns a number suggests a fencing lock. But the number may just identify a lease of a plain
+    # lock.
     "fencing-lock": ("owner-lock",),
     "comments": ("cas-register",),
 }

@@ -34,11 +34,13 @@ also see all rows that were acknowledged before that row's write began.
     def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
         """Checks that rows become visible in real-time order.
 
-        If row A was acknowledged before the write of row B began, a read that sees B must also see A. For each read, it
-        is enough to check this with the visible row whose write began last as B.
+        If row A was acknowledged before the write of row B began, a read that sees B must also see A. The later B's
+        write began, the more rows this demands. So for each read, only the visible row whose write began last is used
+        as B.
         """
         writes = [op for op in operations if op.f == "write" and op.type != FAIL]
-        # If a row was written several times, use its first write, which gives the most lenient check.
+        # If a row was written several times, any of those writes may have made it visible. Assume the first: the fewest
+        # other rows were acknowledged before it, so this cannot cause a false alarm.
         first_writes: dict[Hashable, Op] = {}
         for op in writes:
             first_writes.setdefault(freeze(op.value), op)
@@ -85,7 +87,7 @@ order.
     fixed_init_reason = "the table starts empty"
 
     def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
-        """Looks for a read in which a missing row follows a present one."""
+        """Looks for a read that found a row, but then missed a row that was inserted before that one."""
         for read in meter.iter_with_budget(list_successful_reads(operations)):
             rows = _parse_rows(read) or []
             first_present = next((index for index, row in enumerate(rows) if row is not None), None)
@@ -153,8 +155,9 @@ increments in the same order.
 def _to_register_transactions(history: History) -> Iterator[Op]:
     """Converts the increments and reads of TiDB's monotonic workload to read/write transactions on registers.
 
-    A client may observe a number that no successful increment returned. For each such number, other than a key's
-    initial one, this first yields a synthetic write with an unknown outcome.
+    A client may read a number that no successful increment returned, for example because that increment timed out.
+    Every value that is read needs a write, so for each such number this first yields a made-up write with an unknown
+    outcome. A key's initial number needs none.
     """
     written: set[tuple[Hashable, int]] = set()
     observed: set[tuple[Hashable, int]] = set()
@@ -202,8 +205,8 @@ def _to_micro_operations(
         if count == 1:
             mops.append(["w", key, number, number])
         else:
-            # Two increments returned the same number, so an update was lost.
-            # The cycle search needs unique values, so add a count to this write's value.
+            # Two increments returned the same number, so an update was lost. The transaction checker that will report
+            # this needs every write of a key to have a different value. So write [number, count] instead of the number.
             mops.append(["w", key, [number, count], number])
     return mops
 

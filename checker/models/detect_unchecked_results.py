@@ -21,7 +21,8 @@ _PROBED_OPERATIONS = 256
 def find_unused_results(history: History, model: Model, meter: BudgetMeter) -> list[Ignored]:
     """Returns the results and failures that a user-defined model does not check, for the verdict to list as ignored."""
     if type(model).step is Model.step:
-        return []  # The model has no `step` method, so there is no way to test which results it uses.
+        # The test below passes fake results to `step`. This model does not define `step`, so it cannot be tested.
+        return []
     ignored = []
     for f in sorted(_functions_that_ignore_results(history, model, meter)):
         ignored += make_ignored_results_record(f, (op for op in history if op.f == f and _has_result(op)))
@@ -32,7 +33,10 @@ def find_unused_results(history: History, model: Model, meter: BudgetMeter) -> l
 
 
 def _has_result(op: Op) -> bool:
-    """Returns whether the operation returned something other than its own argument or an acknowledgement."""
+    """Returns whether the operation's result is worth checking.
+
+    Null, a copy of the argument and a word like "OK" are not, because they say nothing about the state.
+    """
     if op.type != OK or op.result is None or freeze(op.result) == freeze(op.value):
         return False
     return not (isinstance(op.result, str) and parse_success_flag(op.result))

@@ -82,7 +82,9 @@ class EtcdModel(BuiltInModel):
         for op in history:
             if op.type == OK:
                 revision = (op.result or {}).get("Revision") or 0
-                if revision > 0:  # A compaction reports the revision -1.
+                if revision > 0:
+                    # Only positive numbers are real revisions. For example, the response to a compaction is recorded
+                    # with -1.
                     lowest_revision = min(lowest_revision or revision, revision)
             elif op.type == INFO and not self.readonly(op):
                 indeterminate_updates += 1
@@ -213,7 +215,8 @@ class _NarrowedEtcd(EtcdModel):
         if op.f == RANGE:
             self._record_range(op.value, op.result)
         elif has_put or any(result.get("Deleted") for result in results):
-            # This transaction changed the store, so it created the revision in its response.
+            # etcd creates a new revision for each transaction that changes something, and returns it in the response.
+            # Remember that this revision is taken, so that no timed-out operation can have created it.
             self._acknowledged_revisions.add(op.result.get("Revision") or 0)
         for step, result in zip(steps, results, strict=False):
             self._record_range(step.get("Range") or {}, result)

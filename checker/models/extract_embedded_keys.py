@@ -39,10 +39,10 @@ def split_keys_from_values(history: History) -> History:
 
 
 def _are_pairs_plain_values(lookups: Sequence[Op], updates: Sequence[Op]) -> bool:
-    """Returns whether two-element lists are ordinary stored values, and not [key, value] pairs.
+    """Returns whether a written list such as ["x", 5] is itself the stored value, and not the key "x" with the value 5.
 
-    That is the case if reads return the whole lists that were written, and some read returns a list that does not start
-    with the requested key.
+    It is the stored value if reads return whole lists that were written, and some read returns a list whose first item
+    is not the key that it asked for.
     """
     written = {freeze(op.value) for op in updates}
     responses: set[tuple[Hashable, Any]] = {
@@ -74,10 +74,11 @@ def require_keys_on_reads(history: History, model: Model) -> None:
 
 
 def reject_keys_passed_as_read_arguments(history: History, model: Model) -> None:
-    """Raises `HistoryError` if a history has no keys, but the arguments of its reads look like several keys.
+    """Raises `HistoryError` if a history seems to use several keys, but does not record them in a `key` field.
 
-    An argument looks like a key if it is never written or returned. This is called for invalid histories, whose
-    verdict may just come from treating several objects as one.
+    The sign is that reads have different arguments, such as "x" and "y", that are never written or returned as values.
+    The checker has then treated all keys as one object, which can make a correct history look invalid. So this is
+    called before an "invalid" verdict is reported.
     """
     first_read = next((op for op in history if op.f in _READS), None)
     if not is_builtin_model(model) or first_read is None or first_read.value is None:

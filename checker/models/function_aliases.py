@@ -83,7 +83,8 @@ def _build_expanded_history(operations: Sequence[Op], expansions: Sequence[Seque
                 f"the {op.f} of process {op.process} ran concurrently with others, "
                 "so the order of its parts was not used"
             )
-        # Give each sub-operation its own event positions, because positions serve as operation IDs.
+        # The checker identifies an operation by the position of its invocation in the event order. So the parts of one
+        # operation must not share a position.
         for index, part in enumerate(parts):
             if ran_alone:
                 expanded.append(_reposition_sub_operation(part, op, start + 2 * index, start + 2 * index + 1))

@@ -115,7 +115,7 @@ def _coverage_warnings(history: History, model: Model) -> list[str]:
 
 
 def _may_write(transaction: Op) -> bool:
-    """Returns false only for a list of micro-operations that are all reads."""
+    """Returns whether the transaction might write. If its value is not a list of steps, it is assumed to write."""
     if not isinstance(transaction.value, list | tuple):
         return True
     return not all(isinstance(mop, list | tuple) and mop and str(mop[0]) in READS for mop in transaction.value)
@@ -143,7 +143,10 @@ def _key_type_warnings(history: History) -> list[str]:
 
 
 def iter_nested_scalars(value: Any) -> Iterator[Hashable]:
-    """Yields the numbers, strings and booleans in a nested value, frozen."""
+    """Yields the numbers, strings and booleans in a nested value.
+
+    Each is converted with `freeze`, because Python would otherwise treat True and 1 as equal.
+    """
     if isinstance(value, Mapping):
         value = [*value, *value.values()]
     if isinstance(value, list | tuple | set | frozenset):

@@ -58,7 +58,8 @@ class InvariantModel(BuiltInModel):
     """Base class for models that look for anomalies in each key's operations, instead of searching for an order.
 
     A subclass that defines `step` can also offer the option `linearizable`, which runs the linearizability search
-    instead. That option resets the flags `waits` and `any_start`, because they only apply to the anomaly check.
+    instead. Two flags only hold for the anomaly check, so that option turns them off: `waits` (later events can make an
+    invalid prefix valid) and `any_start` (any initial value is accepted).
     """
 
     algorithm = "answers"

@@ -233,7 +233,11 @@ class _LogIndex:
                 yield KeyAnomaly("duplicate", text, [log[first][value], log[second][value]])
 
     def resolve_offset(self, message: KafkaMessage) -> int | None:
-        """Returns the message's own offset, or else the offset that other operations report, if they agree."""
+        """Returns the offset of a message in its log, or None if that is unknown.
+
+        If this send or poll recorded no offset, it is taken from other operations on the same message, provided they
+        agree.
+        """
         if message.offset is not None:
             return message.offset
         offsets = self.offsets_by_message.get((message.key, message.value), ())
@@ -255,7 +259,11 @@ class _LogIndex:
 
 
 def _find_invalid_polls(transactions: Sequence[_KafkaTransaction]) -> Iterator[KeyAnomaly]:
-    """Finds polled messages that were never sent, whose send failed, or that the same operation sent."""
+    """Finds messages that a poll must not have returned.
+
+    These are messages that nobody sent, whose send failed, or that the polling transaction sent itself and had
+    therefore not yet committed.
+    """
     senders: dict[_MessageId, Op] = {}
     for op, sent, _, _ in transactions:
         for key, _, value in sent:
@@ -291,13 +299,15 @@ class _PollIndex:
 
     def __init__(self, transactions: Sequence[_KafkaTransaction], logs: _LogIndex) -> None:
         self.polled: set[_MessageId] = set()
-        # For each key, the last successful poll that began with a seek. Such a poll counts as a read of the whole log.
+        # For each key, the last successful poll that first moved to a given offset (a seek) and then read to the end.
+        # Such a poll counts as a read of the whole log, so a message that it lacks may be lost.
         self.last_full_polls = {
             format_value_as_untyped_text(op.key): op
             for op, *_ in transactions
             if _is_seeking_poll(op) and op.type == OK
         }
-        # Messages that were still in the log: a poll with a seek returned them, or any poll after the last seek did.
+        # The messages that count as still being in the log at the end. They were returned by a poll that read the whole
+        # log, or by any poll that began after the last such read.
         self.survivors: set[_MessageId] = set()
         # For each key, the highest offset that a successful operation polled, and that operation.
         self.highest_offsets: dict[str, tuple[int, Op]] = {}
@@ -313,7 +323,11 @@ class _PollIndex:
 
 
 def _find_lost_writes(transactions: Sequence[_KafkaTransaction], logs: _LogIndex) -> Iterator[KeyAnomaly]:
-    """Finds committed messages that polls should have returned, and counts those that no poll reached."""
+    """Finds committed messages that were lost from the log.
+
+    A message is lost if a later read of the whole log lacks it, or if no poll returned it although one got as far as
+    its offset. If no poll got that far, nothing is proved, so such messages are counted but not reported as lost.
+    """
     polls = _PollIndex(transactions, logs)
     unseen_count = 0
     for op, sent, _, is_committed in transactions:
@@ -368,7 +382,8 @@ def _find_order_anomalies(
     timed_out: set[int | str] = set()
     for op in operations:
         if op.process in timed_out:
-            # After a timeout, the consumer's position is unknown, and so is the time at which its messages were sent.
+            # This process's previous operation timed out. It may have polled further or sent messages at any later
+            # time, so forget the process's last offsets instead of comparing the next ones with them.
             timed_out.remove(op.process)
             latest_by_process.pop(op.process, None)
         if op.returned is None:
@@ -458,7 +473,8 @@ def _find_cycles(transactions: Sequence[_KafkaTransaction], meter: BudgetMeter) 
                 f"that process {cause.process} began only {text_formatting.format_invocation_time(cause)}"
             )
             yield KeyAnomaly("G1c-realtime", text, [cause, op])
-            # Pretend that this transaction took effect in time, so that its dependents do not repeat the anomaly.
+            # Continue as if this transaction had taken effect when it was invoked. Otherwise, every transaction that
+            # polled its messages could be reported for the same anomaly.
             earliest[index] = op.invoked, index
         sorter.done(*ready)
     if cycle:

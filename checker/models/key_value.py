@@ -69,7 +69,8 @@ class _NarrowedKeyValue(ObservedPrefixModel, KeyValue):
 
     def _add_prefixes(self, elements: tuple[Hashable, ...]) -> None:
         length = len(elements)
-        # If a prefix is already in the set, all shorter prefixes are in it too.
+        # Add the prefixes from the longest to the shortest. Stop at one that is already known, because all shorter ones
+        # were added with it.
         while length and elements[:length] not in self._prefixes:
             self._prefixes.add(elements[:length])
             length -= 1

@@ -47,9 +47,10 @@ class Mutex(_LockModel):
         return None
 
     def suits(self, history: History) -> bool:
-        """Returns False if successful acquires return numbers that look like fencing tokens.
+        """Returns whether this model is a good guess for the history, when the user names no model.
 
-        The results 0 and 1 and the caller's process ID do not count as tokens.
+        It is a bad guess if acquires seem to return fencing tokens. An integer result suggests a token, unless it is 0
+        or 1 (a success flag) or the caller's process ID (the new owner).
         """
         acquires = (op for op in history if op.f in {"acquire", *_ACQUIRE_ALIASES} and op.type == OK)
         granted = [op for op in acquires if op.result is not False]
@@ -172,9 +173,10 @@ earlier tokens.
         return text
 
     def refuses(self, op: Op) -> str:
-        # An acquire that returns false was normally refused, but in two cases false is a malformed token.
-        # Splitbrain's own runs never use false: they record a refusal as a failed operation.
-        # A user-defined subclass of this model never treats a result as a refusal.
+        # A successful acquire must return an integer token. The exception is false, with which many clients report that
+        # the lock was refused. False is still an error in two cases:
+        # - Splitbrain recorded the history (`op.workload` is set). It records a refusal as `fail`, never as false.
+        # - The model is a user's subclass. Only built-in models translate the result false into a refusal.
         is_refusal = op.result is False and not op.workload and is_builtin_model(self)
         if op.f == "acquire" and op.type == OK and not is_integer(op.result) and not is_refusal:
             return f"an acquire must return its token, an integer, this is {op.result!r}"

@@ -56,7 +56,9 @@ def _is_same_micro_operation(requested: Any, completed: Any) -> bool:
         return True
     length = 3
     if completed and isinstance(completed[0], str) and completed[0] in READS:
-        length = 2  # A read has no value in its invocation, so compare only the function and the key.
+        # A read's value is only filled in by the response, so compare just the first two items: the function and the
+        # key.
+        length = 2
     if tuple(requested[:length]) == tuple(completed[:length]):
         return True
     return freeze(requested[:length]) == freeze(completed[:length])

@@ -23,7 +23,7 @@ EMPTY = "empty"
 
 
 class QueueMarker(enum.Enum):
-    """A placeholder that the queue models store between the real elements of a state."""
+    """A special entry in the model's list of queued elements. It stands for something other than one known element."""
 
     # Stands for an element that is never removed, and for all elements behind it. This reduces the number of states.
     STUCK = "an element that nobody takes"
@@ -76,7 +76,10 @@ class ElementContainer(BuiltInModel):
         return op.f == self.takes and op.type == OK and op.result is None
 
     def observes(self, op: Op) -> bool:
-        """Returns whether a dequeue or pop failed with the error "empty" (or `:empty` in EDN)."""
+        """Returns whether a failed operation still says something about the contents.
+
+        Only a dequeue or pop that failed with the error "empty" (`:empty` in EDN) does: it saw an empty container.
+        """
         error = op.error
         if isinstance(error, list) and error:
             error = error[0]
@@ -90,14 +93,20 @@ class ElementContainer(BuiltInModel):
         """
         takes = [op for op in operations if op.f == self.takes and op.type != FAIL]
         if any(op.type == INFO for op in takes):
-            return self  # An indeterminate dequeue or pop may have removed any element.
+            # A dequeue or pop that timed out may have removed any element. So no element is known to stay forever, and
+            # the optimization does not apply.
+            return self
         model = copy.copy(self)
         model.taken_elements = frozenset(freeze(op.result) for op in takes)
         model.init = model.truncate_unreachable(self.init)
         return model
 
     def truncate_unreachable(self, state: tuple[Hashable, ...]) -> tuple[Hashable, ...]:
-        """Cuts the state off at the first element that no operation ever removes, and ends it with a `STUCK` marker."""
+        """Shortens the list of elements, so that the search has fewer different states to explore.
+
+        If no operation ever removes an element, the elements behind it can never come out either. So that element and
+        the rest of the list are replaced by the single entry `STUCK`.
+        """
         if self.taken_elements is not None:
             for index, element in enumerate(state):
                 if element not in self.taken_elements:
@@ -157,7 +166,10 @@ class Queue(DrainableQueue):
         return (*state, element)
 
     def suits(self, history: History) -> bool:
-        """Returns False if the history has a drain: such a test looks for lost elements, usually in any order."""
+        """Returns whether this model is a good guess for the history, which it is not if the history drains the queue.
+
+        A test that ends with a drain usually only looks for lost elements, and does not expect FIFO order.
+        """
         return "drain" not in history.functions()
 
 
@@ -184,7 +196,8 @@ class UnorderedQueue(DrainableQueue):
     """
 
     name = "unordered-queue"
-    # True if the history has no indeterminate dequeue. The method `narrowed` computes this before a search.
+    # True if no dequeue in the history timed out. A dequeue that finds the queue empty then cannot change the model's
+    # state, which lets the search skip work. The method `narrowed` sets this before a search.
     all_dequeues_completed = False
 
     def parse_initial_value(self, init: Any) -> State | None:
@@ -205,8 +218,9 @@ class UnorderedQueue(DrainableQueue):
         element = freeze(op.result)
         if element not in state:
             return None
-        # If the element occurs several times, remove its last copy, which leaves the most options open.
-        # Keeping the earlier copies is safer, because more of the indeterminate dequeues could have removed them.
+        # If the element is in the queue several times, remove the copy that was enqueued last. A timed-out dequeue can
+        # only have taken elements that were enqueued before it, so keeping the older copies rules out the fewest
+        # orders.
         index = len(state) - 1 - state[::-1].index(element)
         return _canonical_state(state[:index] + state[index + 1 :])
 
@@ -219,7 +233,10 @@ class UnorderedQueue(DrainableQueue):
         return self.all_dequeues_completed and self.is_empty_response(op)
 
     def narrowed(self, operations: Sequence[Op]) -> Model:
-        """Returns a copy of the model with `all_dequeues_completed` set for these operations."""
+        """Returns a copy of the model that knows whether any of these dequeues timed out.
+
+        If none did, a dequeue that finds the queue empty counts as read-only, which speeds up the search.
+        """
         model = copy.copy(self)
         model.all_dequeues_completed = not any(op.f == self.takes and op.type == INFO for op in operations)
         return model

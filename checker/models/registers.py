@@ -44,8 +44,9 @@ class Register(BuiltInModel):
     def effect(self, op: Op) -> Effect | None:
         """Returns the value that the operation requires the register to hold, and the value that it leaves there.
 
-        Returns None for a read that did not succeed, and for a failed cas unless it reports a value other than the
-        expected one.
+        A failed cas that reports the value it found acts as a read of that value. The result is None for a read that
+        did not succeed, and for a failed cas that reports no value. It is also None for a cas that failed although it
+        found the expected value, which is never legal.
         """
         if op.f in {"read", "get"}:
             if op.type != OK:
@@ -127,16 +128,19 @@ class Register(BuiltInModel):
         return format_frozen_value(state[0])
 
     def observes(self, op: Op) -> bool:
-        """Returns whether a failed cas reports the value that it found."""
+        """Returns whether a failed operation still reveals the register's value.
+
+        Only a cas with the error ["cas-mismatch", actual] does: it found the value `actual`.
+        """
         return (
             op.f == "cas" and isinstance(op.error, list | tuple) and len(op.error) == 2 and op.error[0] == _CAS_MISMATCH
         )
 
     def doubtful(self, columns: Columns) -> Flags:
-        """Returns a mask of the cas operations that may be malformed.
+        """Returns a boolean array that marks the operations that may be malformed, so that only those are validated.
 
-        A cas is flagged if its value is not [expected, new]. In a user-defined subclass, it is also flagged if it
-        returned false.
+        It marks each cas whose value is not [expected, new]. For a user-defined subclass it also marks each cas that
+        returned false, which `refuses` rejects there.
         """
         first_of_pair, _ = columns.values.element_codes()
         is_malformed = first_of_pair[columns.value] < 0
@@ -148,7 +152,8 @@ class Register(BuiltInModel):
     def refuses(self, op: Op) -> str:
         if op.f == "cas" and not (isinstance(op.value, list | tuple) and len(op.value) == 2):
             return f"the value of a cas must be [expected, new], this is {op.value!r}"
-        # Only built-in models interpret results. A user's subclass would count a cas that returned false as a success.
+        # For built-in models, the checker works out that a cas that returned false was refused. It does not do that for
+        # a user's subclass, which would wrongly apply the cas. So ask the user to record it as a failure.
         if op.f == "cas" and op.type == OK and op.result is False and not is_builtin_model(self):
             return "it returned false, so it changed nothing: record its type as fail"
         return ""

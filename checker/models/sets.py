@@ -59,11 +59,19 @@ class ElementSet(_SetModel):
         return op.f == "contains" or _boolean_result(op) is False
 
     def blind(self, op: Op) -> bool:
-        """Returns True for an add or a remove without a boolean result. Such an update is legal in every state."""
+        """Returns whether the operation has the same outcome whether or not the element was in the set.
+
+        That holds for an add or a remove, unless it returned true or false, which reveals whether the element was
+        there.
+        """
         return op.f != "contains" and _boolean_result(op) is None
 
     def effect(self, op: Op) -> Effect | None:
-        """Returns the operation's effect, given that an update returns true only if it changed the set."""
+        """Returns the state that the operation requires and the state that it leaves.
+
+        An add or a remove returns true if it changed the set. For example, an add that returned true requires the
+        element to be absent, and one that returned false requires it to be present.
+        """
         result = _boolean_result(op)
         element = freeze(op.value)
         present = self.init | {element}
@@ -83,7 +91,10 @@ class ElementSet(_SetModel):
         return Effect(after, NOTHING)
 
     def refuses(self, op: Op) -> str:
-        """Requires boolean results. An update may also return its element or nil."""
+        """Returns an error message if the result is malformed, and otherwise an empty string.
+
+        `contains` must return true or false. An add or a remove may also return its element or nil.
+        """
         if op.type != OK:
             return ""
         if isinstance(op.result, bool):
@@ -111,7 +122,8 @@ class GrowOnlySet(_SetModel):
 
     name = "grow-only-set"
     functions = frozenset({"add", "read"})
-    # All elements that occur in the result of some read. The method `narrowed` computes this before a search.
+    # The elements that at least one read returned. The method `narrowed` sets this before a search, to reduce the
+    # number of states: once any other element is added, no read can match, so all such sets count as one state.
     observed_elements: frozenset[Hashable] | None = None
 
     def step(self, state: State, op: Op) -> State | None:
@@ -130,7 +142,11 @@ class GrowOnlySet(_SetModel):
         return state | {element}
 
     def suits(self, history: History) -> bool:
-        """Returns False if the history looks like a counter's: it has no reads, and its adds seem to return sums."""
+        """Returns whether this model is a good guess for the history.
+
+        Counters also have a function `add`. So the answer is no if the history has no reads, and its adds return
+        numbers that look like a counter's running total.
+        """
         if "read" in history.functions():
             return True
         return not any(is_integer(op.result) and op.result not in (0, 1, op.value) for op in history)
@@ -158,7 +174,10 @@ def get_elements_returned_by_read(op: Op) -> tuple[Hashable, ...]:
 
 
 class _ElementTimeline(NamedTuple):
-    """The operations that show whether one element of a set was lost. "Last read" means the last to be invoked."""
+    """The operations that show whether one element of a set was lost.
+
+    Reads may overlap. Where a field holds the last of several reads, that is the one that was invoked last.
+    """
 
     add: Op
     known: Op | None  # the first operation whose completion proves that the element was added
@@ -211,7 +230,11 @@ class FullSet(InvariantModel, GrowOnlySet):
     def _find_malformed_reads(
         self, reads: Sequence[Op], adds: Mapping[Hashable, Op], meter: BudgetMeter
     ) -> list[KeyAnomaly]:
-        """Finds reads with duplicates, which are forbidden, or with elements never added, which Jepsen ignores."""
+        """Finds reads that contain an element twice, or an element that was never added.
+
+        A duplicate makes the history invalid. An element that was never added only causes a warning, because Jepsen's
+        set-full checker allows it.
+        """
         duplicated = []
         unexpected = []
         expected_elements = adds.keys() | self.init

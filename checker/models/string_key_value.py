@@ -98,7 +98,10 @@ class ObservedPrefixModel(BuiltInModel):
         return self.narrow_state(after)
 
     def narrow_state(self, state: State) -> State:
-        """Returns the shared state `unobservable` if no get or cas can ever match this value, or else `state`."""
+        """Returns `state`, unless no get or cas in the history could match it, even after more appends.
+
+        All such values behave alike, so they are replaced by the one placeholder `unobservable` to speed up the search.
+        """
         raise NotImplementedError
 
 
@@ -118,7 +121,8 @@ class _NarrowedStrings(ObservedPrefixModel, KeyValueStrings):
         self.init = self.narrow_state(model.init)
 
     def narrow_state(self, state: State) -> State:
-        # Observed strings are sorted, so only the first one that is not less than `state` needs to be tested.
+        # Test whether some observed string starts with `state`. The strings are sorted, so if there is one, it is the
+        # first that is not less than `state`.
         index = bisect_left(self._observations, state)
         if index < len(self._observations) and self._observations[index].startswith(state):
             return state

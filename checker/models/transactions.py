@@ -52,7 +52,9 @@ class DependencyGraphModel(BuiltInModel):
         They may contain only reads and the functions in `self.updates`, and must not write a value to a key twice.
         """
         if type(self).judge is not DependencyGraphModel.judge:
-            return True  # A subclass that overrides `judge` converts its own kinds of operation to transactions.
+            # This subclass first converts the history to transactions in its own `judge`. The recorded operations need
+            # not look like transactions yet, so the test below does not apply.
+            return True
         versions = set()
         for op in islice(history, _SAMPLE_SIZE):
             if not isinstance(op.value, list | tuple):
@@ -179,7 +181,11 @@ class Transactions(Model):
         return tuple(sorted(values.items(), key=repr))
 
     def readonly(self, op: Op) -> bool:
-        """A transaction that only reads is read-only, unless it may reveal an unknown initial value."""
+        """Returns whether the transaction leaves the model's state unchanged, which is normally so if it only reads.
+
+        If the initial values are unknown, the model learns them from successful reads, so those can change its state
+        too.
+        """
         if self._is_init_unknown and op.type == OK:
             return False
         return all(function in READS for function, _, _ in op.value)

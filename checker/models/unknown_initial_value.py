@@ -24,9 +24,10 @@ from .string_key_value import KeyValueStrings
 class _UnrevealedState(msgspec.Struct, frozen=True):
     """The state of an object whose initial value is unknown, until a response reveals the value.
 
-    If updates accumulate, as in a counter or a list, `updates` is the result of applying the updates so far to an empty
-    object. Otherwise it is None. This class is not a NamedTuple, because it would then equal the state (None,) of a
-    register.
+    For a counter or a list, `updates` holds what has been added so far. For example, it is 5 after adds of 2 and 3, and
+    the counter's value is the unknown initial value plus 5. For other objects it is None.
+
+    This class is not a NamedTuple, because it would then compare equal to (None,), the state of a register that is nil.
     """
 
     updates: State
@@ -135,7 +136,11 @@ class UnknownInitModel(Model):
         return state
 
     def _step_accumulating(self, infer_state: _InferState, state: _UnrevealedState, op: Op) -> State | None:
-        """Applies an operation to a counter or collection whose initial value is unknown, given the updates so far."""
+        """Applies an operation to a counter or collection whose initial value is still unknown.
+
+        An add or an append is remembered in `state.updates`. A read reveals the real value, and a write replaces it, so
+        both return an ordinary state.
+        """
         if self.model.blind(op):
             return self.model.step(state.updates, op)
         if op.f not in {"read", "get", "cas"}:
@@ -148,14 +153,18 @@ class UnknownInitModel(Model):
         return self.model.step(before, op)
 
     def readonly(self, op: Op) -> bool:
-        """Returns True only for an indeterminate read.
+        """Returns whether the operation leaves the model's state unchanged, which here only a timed-out read does.
 
-        A completed read is not read-only here: it can reveal the unknown value, which changes the model's state.
+        The model can learn the unknown initial value from a completed read, and that changes its state.
         """
         return op.type == INFO and self.model.readonly(op)
 
     def effect(self, op: Op) -> Effect | None:
-        """Returns the effect of an unconditional update, such as a write, and None for all other operations."""
+        """Returns the state that a plain write or similar update leaves behind, as an `Effect`, and otherwise None.
+
+        An operation such as a read cannot be described by one required state here, because it is also legal while the
+        value is still unknown.
+        """
         if self._infer_state is not None:
             return None
         effect = self.model.effect(op)

@@ -15,7 +15,8 @@ class ResultCheckingModel(Model):
 
     `checked_meanings` says what the results of each function mean. All other operations go to the wrapped model.
 
-    The fast algorithms recognize their models by class, so none of them mistakes this one for the model that it wraps.
+    The specialized algorithms for registers, queues and so on ignore these results. They are selected by the model's
+    class, so they are never used for this wrapper.
     """
 
     def __init__(self, model: Model, checked_meanings: Mapping[str, Meaning]) -> None:
@@ -38,7 +39,8 @@ class ResultCheckingModel(Model):
 
     def readonly(self, op: Op) -> bool:
         if self.is_refusal(op):
-            # A refused update can reveal an unknown initial value, which changes the model's state.
+            # A refused update does not change the stored value. But if the initial value is unknown, the model can
+            # learn it from the refusal, which changes the model's own state.
             return not isinstance(self.model, UnknownInitModel)
         return self.model.readonly(op)
 

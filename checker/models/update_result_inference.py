@@ -180,7 +180,9 @@ def _is_fencing_token_result(model: Model, op: Op) -> bool:
     """Returns whether the operation acquired a fencing lock and returned a token."""
     if not isinstance(model, FencingLock) or op.f != "acquire" or parse_success_flag(op.result) is False:
         return False
-    return op.result != 0 or bool(op.workload)  # In a history from another tool, 0 may mean that the lock was refused.
+    # In Splitbrain's own runs, which set `op.workload`, 0 is a token like any other. Other tools may use 0 for
+    # "refused".
+    return op.result != 0 or bool(op.workload)
 
 
 def _functions_with_results(recorded: History, model: Model) -> set[str]:
@@ -281,8 +283,8 @@ def _find_evident_refusals(sample: ResultSample) -> list[Op]:
     refusals = [op for op in sample.calls if _is_refusal(op)]
     if refusals or sample.calls[0].f != "acquire":
         return refusals
-    # An acquire that returns null normally means that the lock was refused.
-    # Null means success instead if a client then released the lock, or if releases outnumber the other acquires.
+    # An acquire that returns null was normally refused. But some clients return null on success. Assume that if a
+    # client released the lock after getting null, or if there are more releases than the other acquires can explain.
     nulls = [op for op in sample.calls if op.result is None]
     possible_acquires = sum(op.f == "acquire" and op.type != FAIL for op in sample.operations) - len(nulls)
     releases = sum(op.f == "release" and op.type == OK and not _is_refusal(op) for op in sample.operations)
@@ -292,7 +294,10 @@ def _find_evident_refusals(sample: ResultSample) -> list[Op]:
 
 
 def _has_release_after_null(operations: Sequence[Op]) -> bool:
-    """Returns whether some client's acquire returned null, and that client then released the lock successfully."""
+    """Returns whether a client released the lock after its acquire returned null.
+
+    That client must have held the lock, so in this history null means success.
+    """
     got_null: dict[Hashable, bool] = {}
     for op in operations:
         holder = op.process, op.key
@@ -320,15 +325,19 @@ def _is_fallback_meaning(meaning: Meaning, options: Sequence[Meaning]) -> bool:
 
 
 def _is_guessed_meaning(options: Sequence[Meaning]) -> bool:
-    """Returns whether the meaning of the results is only a guess, which the verdict must then mention."""
+    """Returns whether the checker had to guess what the results mean, so that the verdict must state its assumption.
+
+    `options` are the meanings that fit the results. It is a guess if several fit, not counting the lenient ones that
+    are only a last resort, or if numbers such as 200 may be taken for HTTP statuses.
+    """
     return _HTTP in options or sum(not meaning.is_fallback for meaning in options) > 1
 
 
 def _list_ignored_counter_results(history: History, model: Model, interpreted: Sequence[str]) -> list[Ignored]:
-    """Reports counter adds that returned their own argument as unchecked.
+    """Returns a note for the verdict that the results of a counter's adds were not checked.
 
-    Such a result is assumed to be an echo. If it is really the new sum, it could hide a lost update: two adds of 1 must
-    not both return 1.
+    This applies if each add returned its own argument, so the results were taken for mere copies. They could also be
+    the new sum: if two adds of 1 both returned 1, an update was lost, and the check would have missed it.
     """
     if not isinstance(_unwrap_model(model), Counter) or "add" in interpreted or history.workloads():
         return []
@@ -366,14 +375,17 @@ def _build_interpretation(
 ) -> Interpretation:
     """Builds the history and the model to check, assuming that each function's results have the `chosen` meaning.
 
-    An interpretation also has a weaker variant that ignores the results. `relaxations` caches these variants, because
-    several interpretations can share one.
+    It also builds a simpler version, which uses the results only to tell which updates took effect, and does not
+    compare them with the model's state. Different meanings often give the same simpler version, so `relaxations` caches
+    it.
     """
     choices = [MeaningChoice(f, meaning.name, meaning.clause.format(f=f)) for f, meaning in chosen.items()]
     ignored = []
-    # The next two dicts map `Op.invoked` to the outcome that the call's result implies: `fail` or `info`.
-    # `outcomes` has all calls whose result is not a clear success. It is used when results are ignored.
-    # `excused` has only the calls whose results will not be checked against the model's state.
+    # A call recorded as `ok` may have a result, such as false, which shows that it failed or may have failed. These two
+    # dicts map such calls, by `Op.invoked`, to the corrected type, `fail` or `info`:
+    # - `outcomes` has all of them. It is used for the simpler version of the history.
+    # - `excused` has only those whose result says nothing about the state. In the full version, the others stay `ok`,
+    #   so that the model can check, for example, whether a refusal was justified.
     excused: dict[int, str] = {}
     outcomes: dict[int, str] = {}
     checked_meanings: dict[str, Meaning] = {}

@@ -127,7 +127,9 @@ class OpaqueStatus(Meaning):
         if not all(map(is_integer, results)):
             return False
         if sample.has_null_result and sample.calls[0].f != "append":
-            return False  # A mix of numbers and nulls suggests previous values, not status codes.
+            # A status code is never null. Numbers mixed with nulls are more likely previous values, with null for a
+            # missing key.
+            return False
         calls = [op for op in sample.calls if op.result is not None]
         are_bytes_written = all(isinstance(op.value, str) and op.result == len(op.value.encode()) for op in calls)
         return _is_one_status_code(results) or are_bytes_written or _are_revisions(calls)
@@ -193,7 +195,9 @@ class HttpStatus(Meaning):
         if not USUAL_STATUSES.issuperset(codes) or all(http_status_to_outcome(code) == OK for code in codes):
             return False
         if sample.calls[0].f in {"cas", "acquire", "release"} and StrictCondition().fits(sample):
-            return False  # Prefer the `StrictCondition` meaning, which also checks that each refusal was justified.
+            # The results can also be read as "the condition held" or "it did not". Prefer that meaning,
+            # `StrictCondition`, because it also checks that the condition was really false whenever a call was refused.
+            return False
         return self.can_interpret_results(sample)
 
     def can_interpret_results(self, sample: ResultSample) -> bool:
@@ -212,7 +216,10 @@ def is_result_equal_to_argument(op: Op) -> bool:
 
 
 class EchoedArgument(Meaning):
-    """Assumes that an update returns its argument. A write of false that returns false was then not refused."""
+    """Assumes that an update simply returns its argument.
+
+    This matters when the argument looks like a failure: a write of the value false that returns false has succeeded.
+    """
 
     name = "echo"
     clause = "{f} returns its argument or an acknowledgement"
@@ -229,16 +236,16 @@ class EchoedArgument(Meaning):
 
 
 class EvidentSuccess(Success):
-    """Assumes that results are success flags. Applies only if they cannot be mere copies of the arguments."""
+    """Assumes that a result such as false means "not applied", where it cannot just be a copy of the argument."""
 
     def fits(self, sample: ResultSample) -> bool:
         return super().fits(sample) and not EchoedArgument().fits(sample)
 
 
 class SuccessOrEcho(Success):
-    """Assumes that results are success flags, in the doubtful case where they could be copies of the arguments.
+    """Assumes that the result false means "not applied", in a history where it could also be a copy of the argument.
 
-    For example, a write of false that returns false may have been refused, or may just echo its argument.
+    For example, a write of the value false that returns false may have been refused, or may just repeat that value.
     """
 
     is_fallback = True
@@ -248,7 +255,10 @@ class SuccessOrEcho(Success):
 
 
 class AppliedOrUnknown(Success):
-    """Treats an add that returns false as indeterminate: it may have failed, or found the element already present."""
+    """Treats an add to a set that returns false as having an unknown outcome.
+
+    False may mean that the add failed, or that the element was already in the set.
+    """
 
     def outcome(self, op: Op) -> str:
         if _parse_flag_or_status_code(op.result) is False:
@@ -324,7 +334,9 @@ class StrictCondition(Success):
     def fits(self, sample: ResultSample) -> bool:
         results = sample.results
         if all(map(is_integer, results)) and sample.has_null_result:
-            return False  # Numbers and nulls are stored values, not success flags.
+            # A mix of numbers and nulls looks like stored values, with null for a missing key. So 1 and 0 are not flags
+            # here.
+            return False
         if all(map(_is_zero, results)) and not _is_cas_with_only_zeros(sample):
             return False  # If every call returned 0, then 0 probably means success, as with an exit code.
         return all(_parse_flag_or_status_code(result) is not None for result in results)
@@ -347,7 +359,8 @@ def _is_zero(result: Any) -> bool:
 def _is_cas_with_only_zeros(sample: ResultSample) -> bool:
     """Returns whether every call is a cas that returned 0.
 
-    This case is ambiguous: 0 may mean a refusal, a success, or the stored value. Only the register's values can tell.
+    The results alone then do not show whether 0 means "refused", "succeeded" or "the register held 0". That can only be
+    decided by checking each of these meanings against the rest of the history.
     """
     return bool(sample.calls) and all(op.f == "cas" and _is_zero(op.result) for op in sample.calls)
 
@@ -405,14 +418,20 @@ def find_refusals_concurrent_with_updates(refusals: Sequence[Op], updates: Seque
 
 
 class NoPermitLeft(StrictCondition):
-    """Assumes that a semaphore may refuse an acquire whenever at least one permit is held."""
+    """Assumes that a semaphore refuses an acquire because no permit is left.
+
+    The check is lenient: it accepts the refusal whenever at least one permit is held.
+    """
 
     def step(self, model: Model, state: State, op: Op) -> State | None:
         return state or None
 
 
 class ContendedNoPermitLeft(ContendedCondition, NoPermitLeft):
-    """Assumes that a semaphore may refuse an acquire if a permit is held, or if another update runs concurrently."""
+    """Assumes that a semaphore refuses an acquire because no permit is left, or because of a race with another client.
+
+    So a refusal is accepted if at least one permit is held, or if another update overlaps the acquire.
+    """
 
 
 class NullIsRefusal(StrictCondition):
@@ -445,8 +464,9 @@ class TokenOrFalse(StrictCondition):
         return OK
 
     def step(self, model: Model, state: State, op: Op) -> State | None:
-        # Remove the result false before the lock model checks whether the acquire could have succeeded.
-        # A fencing lock would treat false as an invalid token, and so every refusal would look justified.
+        # A refusal is justified if the lock model says that the acquire could not have succeeded. Ask it without the
+        # result: false is not a valid fencing token, so with it the model would reject every acquire, and excuse every
+        # refusal.
         return super().step(model, state, msgspec.structs.replace(op, type=INFO, result=None))
 
 
@@ -455,9 +475,9 @@ class ContendedTokenOrFalse(ContendedCondition, TokenOrFalse):
 
 
 class ZeroIsSuccess(Meaning):
-    """Assumes that an acquire that returns 0 got the lock: 0 is the first fencing token or a success code.
+    """Assumes that an acquire that returns 0 got the lock: 0 is the first fencing token, or a code for success.
 
-    Set `uses_results` if the model checks the tokens.
+    Pass `uses_results=True` for a lock model that checks tokens, so that the verdict does not list them as ignored.
     """
 
     name = "zero-granted"
@@ -490,7 +510,7 @@ class ZeroIsRefusal(TokenOrFalse):
 
 
 class ContendedZeroIsRefusal(ContendedCondition, ZeroIsRefusal):
-    """Assumes that an acquire returns 0 if the lock is held, or if another update runs concurrently."""
+    """Assumes that 0 from an acquire means "refused", because the lock was held or another update overlapped."""
 
     name = "zero-contended"
     clause = "{f} returns 0 when the lock is held or another update runs at the same time"
@@ -499,7 +519,8 @@ class ContendedZeroIsRefusal(ContendedCondition, ZeroIsRefusal):
 def _has_ambiguous_zero(sample: ResultSample) -> bool:
     """Returns whether some acquire returned 0, and it is unclear whether 0 means success or refusal."""
     results = sample.results
-    # Skip Splitbrain's own runs. They record a refused acquire as `fail`, so 0 never means a refusal there.
+    # Ignore operations that Splitbrain recorded, which have `op.workload` set. It records a refused acquire as `fail`,
+    # so its 0 is never a refusal.
     if not any(_is_zero(op.result) and not op.workload for op in sample.calls):
         return False
     if not all(map(is_integer, results)) or (sample.has_null_result and any(results)):
@@ -508,7 +529,11 @@ def _has_ambiguous_zero(sample: ResultSample) -> bool:
 
 
 def _apply_result_as_read(model: Model, state: State | None, op: Op) -> State | None:
-    """Checks an update's result as if a read had returned it. Returns None if that read is illegal in this state."""
+    """Checks an update that returned the stored value, such as a put that returns the previous value.
+
+    It does so by asking the model whether a read could return that result in `state`. Returns the state after that
+    read, or None if it could not.
+    """
     if state is None:
         return None
     read = msgspec.structs.replace(op, f="read" if "read" in model.functions else "get", value=None)
@@ -532,7 +557,8 @@ class _ObservedValue(Meaning):
             return False
         if str not in self._types:
             return True
-        # To rule out statuses such as "OK", require some result to end with a string that was appended.
+        # If an append returns the whole new string, that string ends with the appended text. Require this of at least
+        # one result, so that statuses such as "OK" are not mistaken for the stored string.
         suffixes = tuple({op.value for op in sample.calls if op.value})
         return any(result.endswith(suffixes) for result in results)
 
@@ -579,7 +605,8 @@ class ReplacedValue(OldValue):
             if _apply_result_as_read(sample.model, sample.model.init, op) is None:
                 return False
             unwritten.setdefault(op.key, set()).add(freeze(op.result))
-        # A value that nobody wrote can only be the unknown initial value, and each key has just one of those.
+        # `unwritten` has the results that no operation wrote. Such a result can only be the key's initial value. But a
+        # key has only one initial value, so if there are two, the results cannot be stored values.
         return all(len(values) == 1 for values in unwritten.values())
 
     def needs_check(self, op: Op) -> bool:
@@ -630,7 +657,10 @@ class ValueAfterCas(ReplacedValue):
 
 
 class _DerivedValue(Meaning):
-    """Base class for results that are computed from the state, such as a length. The initial state must be known."""
+    """Base class for meanings in which an update returns a fact about the stored value, such as the length of a list.
+
+    The model can only compute that fact if it knows the value, so these meanings require a known initial value.
+    """
 
     uses_results = True
     checks_state = True
@@ -676,7 +706,8 @@ def _possible_lengths(model: Model, state: State) -> set[int]:
     if isinstance(state, str):
         return {len(state), len(state.encode())}
     elements = state
-    if "get" in model.functions:  # The state of a key-value store wraps its value in a tuple.
+    if "get" in model.functions:
+        # This is a key-value model, whose state is the tuple (value,). The state of a list model is the list itself.
         elements = state[0]
         if elements is None:
             elements = ()
@@ -690,7 +721,8 @@ class Existed(_DerivedValue):
     clause = "{f} returns whether the key existed"
 
     def fits(self, sample: ResultSample) -> bool:
-        # The models do not distinguish an empty value from a missing key.
+        # The model represents a missing key as nil, or as "" for strings. If a client writes that very value, the model
+        # cannot tell whether the key exists, so this meaning cannot be checked.
         empty_values: list[str | None] = [None]
         if isinstance(sample.model, KeyValueStrings):
             empty_values.append("")
@@ -706,9 +738,10 @@ class Existed(_DerivedValue):
 
 
 class Replaced(Existed):
-    """Assumes that a write returns whether the key already existed.
+    """Assumes that a write returns true (or 1) if the key already existed, and false (or 0) if it is new.
 
-    Most stores acknowledge every write with true or 1, so this meaning only fits if both results occur.
+    Many stores answer every write with true or 1, just to acknowledge it. So this meaning is only considered if the
+    history contains both answers.
     """
 
     def fits(self, sample: ResultSample) -> bool:

@@ -96,8 +96,9 @@ def describe_exception(error: Exception) -> str:
 
 
 def get_operation_equivalence_key(model: Model, op: Op) -> Hashable:
-    """Returns the parts of an operation that `step` may depend on. The searches treat equal signatures as
-    interchangeable.
+    """Returns the parts of an operation that `step` may depend on, as one hashable value.
+
+    The model cannot tell two operations apart if this value is equal, so a search can treat them as interchangeable.
     """
     error = None
     if op.type == FAIL:
@@ -205,7 +206,7 @@ class _StepGuard:
                 "return a new state instead"
             )
         # A common mistake is a `step` that returns True or False for "legal" or "illegal" instead of the next state.
-        # A boolean state is accepted only if the history or the model's state contains booleans.
+        # But a state can really be a boolean, so report this only if neither the states nor the operation contain one.
         if isinstance(after, bool) and not _has_boolean((model.init, state, op.value, op.result)):
             raise ModelError(
                 f"step of {self._name} returned {after} for {_describe_op(op)}, which is not a state: "
@@ -224,7 +225,11 @@ class _StepGuard:
         return after
 
     def _check_declarations(self, state: State, op: Op, after: State | None) -> None:
-        """Raises `ModelError` if `readonly`, `blind` or `effect` contradicts this result of `step`."""
+        """Raises `ModelError` if one of the model's optional speed hints disagrees with what `step` just returned.
+
+        The hints are `readonly` (the state never changes), `blind` (the new state does not depend on the old one) and
+        `effect` (the required and the new state). The search trusts them, so a wrong one could cause a wrong verdict.
+        """
         model = self._model
         model_class = type(model)
         wrong_hook = None

@@ -81,7 +81,7 @@ class ConditionKind(enum.Enum):
 
     EQUALS = "has"
     DIFFERS = "does not have"
-    # The request carries the new version, n. It succeeds only if the key's current version is n - 1.
+    # For stores in which a write names the version n that it will create, and succeeds only if the key is at n - 1.
     PRECEDES = "is just before"
     EXISTS = "exists"
     ABSENT = "does not exist"
@@ -104,7 +104,8 @@ class VersionedCall(NamedTuple):
 _INDETERMINATE_PATTERN = re.compile(r"maybe|indeterminate")
 _OUTCOME_PATTERNS = (
     (CallOutcome.UNKNOWN, _INDETERMINATE_PATTERN),
-    # S3 uses these errors to report a race with another request, so the condition may have held.
+    # S3 returns these errors when a request raced with another one. The write's condition may still have been true, so
+    # they count as plain failures, which say nothing about the key.
     (CallOutcome.FAILED, re.compile(r"conditionalrequestconflict|transactionconflict|unsupported")),
     (CallOutcome.MISSING, re.compile(r"nosuch(key|object)|(key|object)(notfound|doesnotexist)|#404")),
     (CallOutcome.REFUSED, re.compile(r"condition(al)?(check)?failed|#(304|409|412)")),
@@ -223,7 +224,11 @@ class VersionLayout:
         self._classify_results(operations)
 
     def _classify_results(self, operations: Sequence[Op]) -> None:
-        """Decides whether the plain results of updates are versions, row counts, HTTP statuses or stored values."""
+        """Works out what it means when updates return a bare result such as 3, with no field name to explain it.
+
+        By comparing all such results with the rest of the history, it decides whether they are versions, numbers of
+        changed rows, HTTP statuses or stored values.
+        """
         results = {
             _normalize_version(result) for result in map(self.get_informative_result, operations) if result is not None
         }
@@ -312,7 +317,9 @@ class VersionLayout:
         elif requested is not None and requested != _ANY_ZOOKEEPER_VERSION:
             conditions.append(VersionCondition(ConditionKind.EQUALS, requested))
             if version == requested:
-                version = None  # The response only repeats the version from the request.
+                # The response just repeats the version that the request expected, so it does not reveal the new
+                # version.
+                version = None
         if version is None and self._results_are_versions:
             version = _normalize_version(self.get_informative_result(op))
         if self.ignores_response_version(op):
@@ -372,7 +379,8 @@ class VersionLayout:
         texts = [str(status) for status in self._collect_statuses(op, request, response)]
         reported = next(filter(None, map(_outcome_of_text, texts)), None)
         if op.type == FAIL:
-            # Trust a recorded `fail`, unless its error text explicitly says that the outcome is unknown.
+            # The history says that the operation failed. Believe that, unless the error is one like "ErrMaybe", which
+            # says that the operation may still have taken effect.
             if any(_INDETERMINATE_PATTERN.search(text.lower()) for text in texts):
                 return CallOutcome.UNKNOWN
             if reported in {CallOutcome.REFUSED, CallOutcome.MISSING}:
@@ -417,17 +425,23 @@ def _split_payload(content: Any) -> ParsedPayload:
         unused = [name for name in rest if name != value_name and _CANONICAL_NAMES.get(name) != "key"]
         return ParsedPayload(rest[value_name], parts, unused)
     if parts.keys() <= set(_STATUS_NAMES) and rest:
-        # This map is the user's stored value. Its "status" or similar entry is data, not a response status.
+        # The map has ordinary entries, and no protocol field except perhaps a status, as in {"item": 7, "status":
+        # "paid"}. So the whole map is the stored value, and its "status" is not the status of the response.
         return ParsedPayload(content, {})
     for name, part in content.items():
         if _CANONICAL_NAMES.get(name) in {"status", "code"} and part is not None and not _is_status(part):
-            rest[name] = part  # A status such as "paid" is user data, not a response status.
+            # In a stored record, "status" may hold something like "paid". That is part of the value, not the request's
+            # outcome.
+            rest[name] = part
             parts.pop(_CANONICAL_NAMES[name], None)
     return ParsedPayload(rest or None, parts)
 
 
 def _is_non_numeric_text(result: Any) -> bool:
-    """Returns whether a result is a text other than a number, which could be a version."""
+    """Returns whether a result is a string that is not a number, and so may be a status such as "ErrVersion".
+
+    Numeric strings such as "7" are excluded because they may be versions.
+    """
     return isinstance(result, str) and not result.strip('"').isdigit()
 
 

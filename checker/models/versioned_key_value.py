@@ -48,7 +48,11 @@ _REFUSALS = frozenset({CallOutcome.REFUSED, CallOutcome.MISSING, CallOutcome.DEC
 
 
 class Numbering(enum.StrEnum):
-    """Says how a version changes with each write: by exactly 1, by any increase, or without any order."""
+    """How a store picks the version for each write.
+
+    It adds exactly 1 (`COUNTER`), picks any higher number (`GROWING`), or uses tags with no order, like ETags
+    (`OPAQUE`).
+    """
 
     COUNTER = "counter"
     GROWING = "growing"
@@ -128,11 +132,14 @@ number.
         self.layout = VersionLayout()
         self.numbering = Numbering.OPAQUE
         self.first_version = 1
-        self.versions_are_known = False  # True if each key's version follows from the number of writes to it.
+        # True if the model can compute every version by counting: each write adds 1, and no key is ever deleted.
+        self.versions_are_known = False
         # The next four collections hold (key, version) or (key, value) pairs.
         self.values_by_version: Mapping[Hashable, set[Hashable]] = {}
-        self.tombstones: set[Hashable] = set()  # the versions of deletes
-        self.unseen_values: set[Hashable] = set()  # Values of indeterminate writes that no other operation mentions.
+        # The versions that deletes created, in stores where a deleted key still has a version.
+        self.tombstones: set[Hashable] = set()
+        # The values of timed-out writes that no other operation read or wrote.
+        self.unseen_values: set[Hashable] = set()
         self.unversioned_values: set[Hashable] = set()  # Values that were written without a recorded version.
         self.calls: dict[int, tuple[Op, VersionedCall]] = {}  # Caches the parsed form of each operation, by `id(op)`.
 
@@ -153,7 +160,8 @@ number.
         if any(call.outcome is CallOutcome.REFUSED and call.conditions for call in calls):
             return True
         versions = _collect_versions(calls)
-        # Only "etag" and "version" suggest per-key versions. Other names may mean a schema, server or store version.
+        # Without conditional writes, the only hint is the field's name. Trust just "etag" and "version": a field with
+        # another name may hold the version of a schema, of the server or of the whole store, and not of the key.
         if layout.version_name not in {"etag", "version"} or not versions:
             return False
         is_constant = len(versions) == 1 and versions != {0}
@@ -162,9 +170,10 @@ number.
         return not (layout.has_inline_versions and _reads_return_what_was_written(operations))
 
     def prepared(self, history: History) -> Model:
-        """Returns the model unchanged.
+        """Returns the model unchanged. The override exists only as a signal.
 
-        Overriding this method tells the checker that the model needs the whole history before it can check any key.
+        If a model overrides `prepared`, the checker waits for the whole history before it checks any key. This model
+        needs that, because it works out from the whole history how versions are recorded.
         """
         return self
 
@@ -238,8 +247,9 @@ number.
             names = ["expected"]
         else:
             names = ["expected", "new"]
-        # A table row holds both request and response, so the version of a write may be the expected or the new one.
-        # A refused write creates no version, so a version on a refused write suggests "expected".
+        # In a table, one row holds both request and response. So a write's version may be the one that the client
+        # expected to find, or the new one that the write created. Both are equally likely, unless a refused write has a
+        # version too: it created nothing, so its version is probably the one that the client expected.
         are_equally_likely = not layout.has_inline_versions and all(call.outcome not in _REFUSALS for call in calls)
         for name in names:
             choice = _make_meaning_choice("written-version", name)._replace(
@@ -286,7 +296,8 @@ number.
                 first_version = 0  # Versions start at 0, as they do in ZooKeeper.
             if call.value is None and op.key in deleted_keys and call.version not in _NO_VERSION:
                 tombstones.add((op.key, call.version))
-            # Skip the version numbers of deleted keys: numbering may restart, so one number can have several values.
+            # Record which value belongs to each version. Skip numeric versions of a key that is deleted at some point:
+            # its numbering may restart after the delete, so the same number may belong to several values.
             if call.value is not None and not (is_integer(call.version) and op.key in deleted_keys):
                 values_by_version.setdefault((op.key, call.version), set()).add(call.value)
         model.first_version = first_version
@@ -365,9 +376,10 @@ number.
             yield chosen or "contended", [_as_plain_failure(op) if op.invoked in excused else op for op in operations]
 
     def _canonical_call(self, op: Op) -> VersionedCall:
-        """Parses the operation, and replaces the value of a timed-out write with a placeholder if nobody read it.
+        """Parses the operation. If it is a timed-out write whose value nobody read, that value becomes a placeholder.
 
-        The search can then treat all such writes as interchangeable.
+        The exact value of such a write cannot matter. With the placeholder these writes look alike, so the search does
+        not have to try each of them separately.
         """
         cached = self.calls.get(id(op))
         if cached is not None and cached[0] is op:
@@ -475,7 +487,8 @@ number.
         self, entry: VersionedEntry, key: Hashable, version: Hashable, *, wants_equal: bool
     ) -> bool:
         if entry.value is SpecialValue.DELETED and self.tombstones:
-            # In some stores a delete has its own version. The next write may then expect either that version or 0.
+            # The key was deleted, and this store gives a delete a version of its own. A condition can then match the
+            # deleted key in two ways: by that version, or by the version that means "no such key", such as 0.
             return not wants_equal or self._version_means_missing_key(version) or (key, version) in self.tombstones
         return self._version_means_missing_key(version) == wants_equal
 
@@ -552,7 +565,8 @@ number.
         if isinstance(current, HiddenVersion):
             lowest = current.at_least
         if not isinstance(lowest, int):
-            # The new version is unknown, because numbering may restart or continue after a delete.
+            # There is no previous version number to count from. After a delete, for example, some stores restart the
+            # numbering and others continue it. So all that is known is that the new version is at least the first one.
             return HiddenVersion(self.first_version)
         if is_same_value and not is_counter:
             return HiddenVersion(lowest)
@@ -695,9 +709,9 @@ def _reads_return_what_was_written(operations: Sequence[Op]) -> bool:
 
 
 def _reads_return_collections(layout: VersionLayout, operations: Sequence[Op]) -> bool:
-    """Returns whether some read returned a collection that was never written as a whole.
+    """Returns whether reads return lists or sets that no single write stored, and that must have been built up.
 
-    If so, the history's `insert` adds an element to a collection, and does not create a key.
+    This tells two meanings of `insert` apart: adding an element to a collection, and creating a key.
     """
     written = {layout.parse_call(op).value for op in operations if op.f in WRITES}
     values = (layout.parse_response(op).value for op in operations if op.f in READS)

@@ -142,12 +142,15 @@ def _find_reordering(
 
     first_deliveries = sorted((receives[0] for receives in deliveries.values()), key=lambda op: enqueue_of(op).invoked)
     enqueue_starts = [enqueue_of(op).invoked for op in first_deliveries]
-    # earliest_from[i] is the delivery that completed first among first_deliveries[i:].
+    # earliest_from[i] is the delivery that completed first, out of first_deliveries[i] and all later entries. It lets
+    # the loop below find in one step whether any element that was enqueued later came out earlier.
     earliest_from = list(accumulate(reversed(first_deliveries), _first_to_complete))[::-1]
     overtaken = []
     for element, enqueue in enqueues.items():
         receives = deliveries.get(element, [])
-        # first_deliveries[later_index:] delivered elements that were certainly enqueued after `element`.
+        # The deliveries are sorted by the start of their enqueue. Find the index from which on those enqueues began
+        # after `element` was certainly in the queue. In FIFO order, none of these deliveries may come before that of
+        # `element`.
         later_index = bisect_right(enqueue_starts, min(map(_end_position, [enqueue, *receives])))
         if later_index == len(first_deliveries):
             continue

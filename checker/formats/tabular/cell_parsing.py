@@ -139,7 +139,8 @@ def normalize_event_type(word: Any) -> Any:
 def parse_event_type(cell: Any) -> str:
     """Returns invoke, ok, fail or info. Raises `CellError` if the cell is unknown or ambiguous."""
     word = normalize_cell(cell).removeprefix(":")
-    if word == "true":  # For example, a column named "success" may hold "true".
+    if word == "true":
+        # The outcome may come from a boolean column, such as one named "success".
         return OK
     if word not in _EVENT_TYPES:
         raise CellError(

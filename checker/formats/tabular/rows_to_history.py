@@ -132,9 +132,10 @@ def _find_aliases(names: tuple[str, ...]) -> dict[str, str]:
 
 
 class ResultFields:
-    """Moves a field such as `result` into a completion's `value`, if `value` only repeats the argument.
+    """Handles events that record the response in a separate field such as `result`, instead of in `value`.
 
-    The rows of a table are read in the same way.
+    The checker expects the response in a completion's `value`. So if `value` only repeats the argument of the
+    invocation, it is replaced with the result. The rows of a table are read in the same way.
     """
 
     def __init__(self) -> None:
@@ -267,7 +268,9 @@ class _TableReader:
         self._columns, self._extra_columns = assign_column_roles(header, [row.cells for row in rows])
         self._header_text = ", ".join(str(cell) for cell in header if normalize_cell(cell))
         self._warnings: list[str] = []
-        # An empty result column still counts. One that holds statuses such as "ok" does not.
+        # Decide from the header whether the table has a column for results, because that column may be empty if every
+        # result is nil. A column named "result" that holds outcomes such as "ok" is the `type` column, and does not
+        # count.
         result_positions = {position for position, name in enumerate(header) if is_result_column_name(str(name))}
         if "type" in self._columns:
             result_positions.discard(self._columns["type"].position)
@@ -317,13 +320,15 @@ class _TableReader:
             or not self._has_http_statuses(result)
         ):
             return False
-        # There is no value column, so assume statuses only if some unrecognized column could hold the values.
+        # Without a value column, the result column may be the only place for the values that reads returned. So take it
+        # for HTTP statuses only if the table has an unrecognized column that could hold those values.
         if value is None:
             codes = {status_code(row.cells[result.position]) for row in self._rows} - {None}
             has_unknown_column = not all(is_known_column_name(column.name) for column in self._extra_columns)
             return has_unknown_column and 200 in codes and codes <= USUAL_STATUSES
         if any(normalize_cell(row.cells[value.position]) == "200" for row in self._rows):
-            return False  # 200 is also a stored value, so a result of 200 need not be an HTTP status.
+            # Some operation has the value 200, so a result of 200 may be that value instead of an HTTP status.
+            return False
         reads = (row.cells for row in self._rows if normalize_cell(row.cells[f.position]) in {"get", "read"})
         return any(
             normalize_cell(cells[value.position]) and normalize_cell(cells[result.position]) == "200" for cells in reads
@@ -334,7 +339,11 @@ class _TableReader:
         self._extra_columns += [self._columns.pop(role) for role in roles if role in self._columns]
 
     def _iter_filled_cells(self, event_types: Sequence[str | None]) -> Iterator[dict[str, Any]]:
-        """Yields each row as a dict of its non-empty cells. The entry "type" is None unless the rows are events."""
+        """Yields each row as a dict of its non-empty cells.
+
+        If the table has one row per event, the entry "type" is the event type, such as invoke or ok. If it has one row
+        per operation, that entry is None.
+        """
         names = {column.position: role for role, column in self._columns.items()}
         if "result" in self._columns:
             names[self._columns["result"].position] = "value"

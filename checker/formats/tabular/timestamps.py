@@ -104,7 +104,10 @@ class TimeUnit(NamedTuple):
 
 
 def _epoch_units_ns(numbers: npt.NDArray[Any]) -> Integers:
-    """Returns the unit of each number as a Unix timestamp, or 0 for a number that is not one."""
+    """Guesses from each number's size whether it is a Unix timestamp in seconds, milliseconds or a smaller unit.
+
+    Returns the length of that unit in nanoseconds, or 0 if the number is not a plausible Unix timestamp in any unit.
+    """
     return _EPOCH_UNITS_NS[np.searchsorted(_EPOCH_RANGE_BOUNDS, numbers, side="right")]
 
 
@@ -117,18 +120,21 @@ def infer_time_unit(numbers: npt.NDArray[Any], *, has_decimal_point: bool = Fals
     mean_interval = (numbers.max() - numbers.min()) / len(numbers)
     could_be_seconds = mean_interval < _MAX_PLAUSIBLE_INTERVAL_SECONDS
     too_fast_for_nanoseconds = mean_interval < _MIN_PLAUSIBLE_INTERVAL_NS
-    # Whole numbers written as 1.0 or 2.0 also count as fractions, if seconds are a plausible unit for them.
+    # Times with a fractional part suggest seconds. So do times written as 1.0 and 2.0, unless the events would then be
+    # implausibly far apart.
     is_fractional = has_decimal_point and bool(could_be_seconds or np.any(numbers % 1))
 
     epoch_units = set(np.unique(_epoch_units_ns(numbers)).tolist())
     if 0 not in epoch_units:
-        # Nanoseconds since a recent boot can be mistaken for a Unix timestamp in seconds or milliseconds.
-        # To look like a Unix timestamp in microseconds, they would need weeks of uptime, which is unlikely.
+        # Every number looks like a Unix timestamp, but it could also come from a monotonic clock, in nanoseconds since
+        # boot. After a short uptime, such a clock is as large as a Unix timestamp in seconds or milliseconds. It takes
+        # weeks to reach one in microseconds, so that unit and nanoseconds are trusted.
         is_unambiguous = len(epoch_units) > 1 or epoch_units <= {_MICROSECOND, 1}
         if is_unambiguous or is_fractional or too_fast_for_nanoseconds:
             return TimeUnit(nanoseconds=None)
     if is_fractional and could_be_seconds:
-        # If the unit were milliseconds, the events would be implausibly close together. So it is seconds.
+        # Times with fractions could be seconds or milliseconds. If milliseconds would put the events implausibly close
+        # together, seconds are certain. Otherwise they are only a guess, and the user gets a warning.
         if mean_interval * _MILLISECOND < _MIN_PLAUSIBLE_INTERVAL_NS:
             return TimeUnit(_SECOND)
         return TimeUnit(_SECOND, "seconds")
@@ -180,7 +186,11 @@ def convert_time_columns_to_ns(
 
 
 def reject_thousands_separators(timestamps: Iterable[Timestamp | None]) -> None:
-    """Raises `CellError` if some numbers have exactly three decimals and all others have none, as in 999 and 1.500."""
+    """Raises `CellError` if the times seem to use a point as a thousands separator.
+
+    For example, in a column with 999 and 1.500, the second time may mean 1500 or 1.5. The sign of this is that some
+    numbers have exactly three decimals, and all others have none.
+    """
     numbers = _extract_numeric_times(timestamps)
     if set(map(_count_decimal_places, numbers)) == {0, 3}:
         example = next(number for number in numbers if _count_decimal_places(number) == 3)
@@ -191,7 +201,10 @@ def reject_thousands_separators(timestamps: Iterable[Timestamp | None]) -> None:
 
 
 def find_time_with_possible_thousands_separator(cells: Iterable[Any]) -> str | None:
-    """Returns the first time if all times look like 1.500, where the point could be a thousands separator."""
+    """Detects times that all look like 1.500, which may mean 1.5 or 1500.
+
+    Returns the first of them as an example for the message to the user, or None if some time has another form.
+    """
     texts = [str(cell).strip() for cell in cells if normalize_cell(cell) and not is_never_returned_sentinel(cell)]
     if texts and all(map(_THOUSANDS_WITH_POINT.fullmatch, texts)):
         return texts[0]
@@ -275,8 +288,10 @@ def _from_datetime_object(value: datetime | date | time | timedelta) -> Timestam
 
 
 class LateFractionError(Exception):
-    """Raised when a fractional time follows a sample of only integer times. The unit must then be inferred from all
-    events.
+    """Raised when a time such as 2.5 appears, although the first events had only integer times.
+
+    The time unit was guessed from those first events and may be wrong. So the caller must start over, and guess the
+    unit from all events.
     """
 
 

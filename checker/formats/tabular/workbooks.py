@@ -136,7 +136,10 @@ def _iter_xlsx_cells(sheet: bytes) -> Iterator[_Cell]:
 
 
 def _has_large_gaps(sheet: bytes) -> bool:
-    """Checks whether a sheet is mostly empty. Raises `HistoryError` if it is too large even without the gaps."""
+    """Checks whether a sheet's filled cells are so far apart that loading the empty ones would waste much memory.
+
+    Raises `HistoryError` if the sheet would be too large even without its empty rows and columns.
+    """
     rows = set()
     columns = set()
     filled = 0
