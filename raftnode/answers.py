@@ -1,9 +1,10 @@
 """Converts the outcome of a request into an HTTP response: a status, a JSON body and headers.
 
 Every error has the field `definite`. It is true only if the operation did not take effect and never will. Clients rely
-on it to record a correct history.
+on it to record a failed operation as `fail` (no effect) or as `info` (unknown outcome).
 
-A planted bug replaces one function of the class `Answers`. `HONEST` holds the correct functions.
+The class `Answers` lets a deliberately buggy version of the node replace one function of this module. `HONEST` holds
+the correct functions.
 """
 
 from __future__ import annotations
@@ -106,7 +107,8 @@ ERRORS = {
         409,
         "this Idempotency-Key was used for another request: give each new request a higher number",
     ),
-    # After "unknown-session" or "sequence-passed", the outcome is unknown: an earlier attempt may have been applied.
+    # The next two errors mean that the cluster does not remember what happened to earlier attempts of the request. One
+    # of them may have been applied, so the outcome is unknown.
     "unknown-session": (
         409,
         "the session does not exist or has expired; if this is a repeated request, it may have been applied before",
@@ -230,7 +232,10 @@ def timeout_response(request: Asked) -> HttpAnswer:
 
 @dataclass(frozen=True, slots=True)
 class Answers:
-    """The functions that build HTTP responses to completed and timed-out requests. A planted bug replaces one."""
+    """The functions that build HTTP responses to completed and timed-out requests.
+
+    They are fields so that a deliberately buggy version of the node can replace one of them.
+    """
 
     applied: Callable[[Asked, Answer], HttpAnswer] = build_applied_command_response
     timed_out: Callable[[Asked], HttpAnswer] = timeout_response

@@ -72,15 +72,12 @@ class Got(msgspec.Struct, frozen=True):
     def is_final(self, method: str) -> bool:
         """Checks whether the client should stop retrying after this result.
 
-        The client stops in four cases:
+        The client stops if the operation was executed, the request was invalid, the node reported an internal error, or
+        a membership change failed because a new node did not catch up.
 
-        - The state machine returned a result.
-        - The node reported an internal error.
-        - The request was invalid.
-        - A node claimed that a timed-out write certainly failed.
-
-        The last claim is always a bug, because the write could still be committed. A retry could hide it from the
-        checker.
+        It also stops if a node says that a write timed out and certainly had no effect. Only a buggy node says that,
+        because the write could still be committed. The false claim must be recorded in the history for the checker to
+        find the bug, and a successful retry would replace it.
         """
         if self.status == 504:
             return self.error == "not-caught-up" or (self.definite and method != "GET")
@@ -147,7 +144,10 @@ class Asker:
         self.clock = clock
 
     def heard(self, request: HttpRequest, got: Got) -> Plan[None]:
-        """A hook that runs after each HTTP attempt. A subclass may override it to send further requests."""
+        """Does nothing here. It is called after each HTTP attempt, so that a subclass can react to the result.
+
+        For example, the key-value client fetches the member list if a response shows that it has changed.
+        """
         yield from ()
 
     def attempts(self, request: HttpRequest, first_node: str, timeout_ns: int, deadline_ns: int) -> Plan[list[Got]]:

@@ -340,14 +340,17 @@ class Status(msgspec.Struct, frozen=True):
     build: str
     pid: int
     leader_since_ms: int | None
-    # The longer of two times: since a majority last replied to the leader, and since its disk last responded.
+    # How long the leader has gone without a reply from a majority, or without a response from its own disk if that is
+    # longer. It needs both to commit entries.
     last_quorum_ms: int | None
     snapshot: int  # the last log index in the node's newest durable snapshot, or 0 without a snapshot
     first: int  # the first index in the node's log; a snapshot covers the earlier entries
     disk: str  # the state of the disk: ok, slow (an fsync is taking long) or failed (the node is about to stop)
     disk_error: str  # the error, if the disk has failed
     incarnation: str  # the unique id of the node's data directory
-    ignored: tuple[str, ...] = ()  # members that lost their disk and reused their id; their replies are ignored
+    # Members that restarted with an empty disk under their old id. They have forgotten their votes and log entries, so
+    # this node ignores their replies.
+    ignored: tuple[str, ...] = ()
     problems: tuple[str, ...] = ()  # known problems of this node or its peers, each with advice
 
 
@@ -369,7 +372,7 @@ class Points(msgspec.Struct, frozen=True):
 
 
 class Health(msgspec.Struct, frozen=True):
-    """The node is running and responsive. `disk` is the same as in its status."""
+    """The response to a health check, which shows that the node is running. `disk` is the state of its disk."""
 
     id: str
     disk: Literal["ok", "slow", "failed"]

@@ -22,10 +22,11 @@ from .storage import DURABLE
 
 __all__ = ["BUGS", "Bug"]
 
-# Elections as in the Raft paper (9.3), with timeouts of 150-300 ms and no pre-vote or leader stickiness.
-# Without pre-votes, an isolated node keeps raising its term and disrupts the cluster when it reconnects.
+# Settings for elections as in the Raft paper (9.3): timeouts of 150-300 ms, no pre-vote, and nodes vote even while they
+# hear from a leader. An isolated node then keeps raising its term, and forces an election when it reconnects.
 PLAIN_ELECTIONS = Limits(pre_vote=False, sticky=False, election_min=SECOND * 3 // 20, election_max=SECOND * 3 // 10)
-# Settings that enable lease reads and allow one node's clock to run at half the speed of another's.
+# Settings that let the leader serve reads under a time-limited lease. The lease is so short that it stays safe even if
+# one node's clock runs at half the speed of another's.
 LEASES_WITH_HIGH_DRIFT = Limits(lease_drift=600_000, election_min=SECOND * 3 // 20, election_max=SECOND * 4 // 20)
 # Settings that enable lease reads and assume that all clocks run at nearly the same speed.
 LEASES_WITH_LOW_DRIFT = Limits(lease_drift=110_000, election_min=SECOND * 3 // 20, election_max=SECOND * 4 // 20)
@@ -102,7 +103,7 @@ def vote_cleared_by_step_down(_vote: str, _local_term: int, _term: int) -> str:
 @similar_public_bugs("canonical/raft#279 (similar)")
 @planted(8, RAFT.hears_leader)
 def prevote_ignores_live_leader(leader_heard_at: int, now: int, min_election_timeout: int, is_pre_vote: bool) -> bool:
-    """Withholds votes while a leader is alive, but grants pre-votes."""
+    """Grants pre-votes even while it hears from a leader, when it should deny them like real votes."""
     return not is_pre_vote and now - leader_heard_at < min_election_timeout
 
 
@@ -165,7 +166,7 @@ def vote_before_durable(message_kind: str, last_write_number: int, has_unwritten
 @similar_public_bugs("a bug in an early version of the built-in Raft store")
 @planted(0, RAFT.required_persist)
 def term_before_durable(message_kind: str, last_write_number: int, has_unwritten_changes: bool) -> int:
-    """Rejects a peer's request in a new term before that term is written to disk."""
+    """Sends a rejection that carries this node's new term before that term is on disk, so a crash can undo it."""
     if message_kind == REFUSAL:
         return 0
     return required_persist(message_kind, last_write_number, has_unwritten_changes)
@@ -264,7 +265,10 @@ def no_prev_check(_local_prev_term: int | None, _prev_term: int) -> bool:
 @similar_public_bugs("ktoso/akka-raft#66, PySyncObj")
 @planted(20, RAFT.has_term_conflict)
 def truncates_on_reorder(_local_term: int, _entry_term: int) -> bool:
-    """Truncates the log at the first entry of every message, even without a conflict."""
+    """Treats every received entry as a conflict, and truncates the log there even if it already has that entry.
+
+    A delayed AppendEntries then deletes newer entries that the follower has already acknowledged.
+    """
     return True
 
 
@@ -304,7 +308,10 @@ def append_over_gap(local_prev_term: int | None, prev_term: int) -> bool:
 @similar_public_bugs("cubefs/cubefs#2376, ClickHouse/NuRaft#105")
 @planted(24, RAFT.conflict_hint)
 def bad_conflict_hint(local_term: int | None, first_of_term: int, _last_index: int) -> tuple[int, int]:
-    """Omits the backtracking hint if the follower's log is too short, so the leader retries one index forever."""
+    """Makes a follower whose log is too short reject AppendEntries without saying where its log ends.
+
+    The leader then never goes back to an earlier entry, and resends the same message forever.
+    """
     if local_term:
         return first_of_term, local_term
     return 0, 0
@@ -333,7 +340,7 @@ def duplicate_ack_early(_message_kind: str, last_write_number: int, has_unwritte
 )
 @planted(0, RAFT.durable_index_after_truncation)
 def stale_persist_counts(last_written_index: int, _truncated_from: int) -> int:
-    """Treats an index as durable once it was written, even after its entry was truncated and replaced."""
+    """Counts new log entries as durable because a disk write of the old entries at the same indexes has finished."""
     return last_written_index
 
 
@@ -345,7 +352,10 @@ def stale_persist_counts(last_written_index: int, _truncated_from: int) -> int:
 @similar_public_bugs("camunda/camunda#60086, async-raft/async-raft#62")
 @planted(56, RAFT.voter_sets)
 def joint_one_majority(configuration: Configuration) -> VoterSets:
-    """Requires one majority of the old and new voters combined, instead of a majority of each set."""
+    """Counts one majority over the old and new voters together during a membership change.
+
+    Joint consensus requires two: a majority of the old voters, and a majority of the new ones.
+    """
     voters = all_voters(configuration)
     if not voters:
         return ()
@@ -471,7 +481,10 @@ def lease_ignores_drift(start: int, election_min: int, _drift: int) -> int:
 @similar_public_bugs("a former bug of the built-in Raft store")
 @planted(0, RAFT.voter_no_vote_period, Limits(lease_drift=110_000))
 def lease_by_own_timeout(_reported: int, leader_period: int) -> int:
-    """Assumes that all voters have the leader's election timeout."""
+    """Computes the length of the leader's lease from its own election timeout instead of from the voters' timeouts.
+
+    A voter with a shorter timeout can then help to elect a new leader while the lease is still running.
+    """
     return leader_period
 
 
@@ -481,7 +494,11 @@ def lease_by_own_timeout(_reported: int, leader_period: int) -> int:
 )
 @planted(31, RAFT.lease_start, LEASES_WITH_LOW_DRIFT)
 def lease_from_ack(_sent_at: int, acknowledged_at: int) -> int:
-    """Starts a lease when the heartbeats are acknowledged, although the voters' timers started earlier."""
+    """Starts the leader's lease when its heartbeats are acknowledged instead of when they were sent.
+
+    The voters' election timers restart when the heartbeats arrive, which is earlier. So the lease can outlast those
+    timers, and a new leader can be elected while it runs.
+    """
     return acknowledged_at
 
 
@@ -490,7 +507,7 @@ def lease_from_ack(_sent_at: int, acknowledged_at: int) -> int:
 @similar_public_bugs("databendlabs/openraft#1749")
 @planted(32, RAFT.may_read_by_lease, LEASES_WITH_LOW_DRIFT)
 def lease_survives_transfer(now: int, end: int, _is_transferring: bool) -> bool:
-    """Keeps serving lease reads after sending TimeoutNow."""
+    """Keeps serving reads under the leader's lease during a leadership transfer, when a new leader may exist."""
     return now < end
 
 

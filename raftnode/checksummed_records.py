@@ -100,9 +100,9 @@ def find_valid_record(
 ) -> int | None:
     """Returns the offset of the first valid record at or after `start`, or None if there is none.
 
-    A corrupt length field hides where the next record starts, so any offset is a candidate. Computing a checksum at
-    every offset would take minutes. A regular expression therefore filters the offsets first: the length must be
-    plausible, and the payload must start with `payload_pattern`.
+    This searches the bytes after a corrupt record. That record's length field cannot be trusted, so the next record
+    could start at any offset. Computing a checksum at every offset would take minutes. So a regular expression first
+    picks the offsets that look like a record: a plausible length, and a payload that starts with `payload_pattern`.
     """
     max_high_byte = min((len(data) - start) >> 24, 255)
     high_bytes = re.escape(bytes(range(max_high_byte + 1)))

@@ -240,7 +240,8 @@ class AsyncClient:
             result: T = stop.value
             return result
         finally:
-            plan.close()  # If the task was cancelled, this returns the client session to the pool.
+            # Closing the generator runs its cleanup. If a write was cancelled, that frees its session for later writes.
+            plan.close()
 
     async def _send(self, instruction: Try) -> Got:
         timeout_seconds = instruction.time / 1e9

@@ -41,7 +41,8 @@ class ClientAddresses(KnownNodes):
             self.urls[leader] = url
             self.order.append(leader)
         elif leader == self._unreachable_node:
-            # Alternate between the redirect's address and the configured one until one of them works.
+            # The leader could not be reached at the address in use. Two addresses are known for it: the one in this
+            # redirect, and the one that the user configured. Switch to the other one.
             if self.urls[leader] != url:
                 self.urls[leader] = url
             else:

@@ -45,7 +45,8 @@ from .client_addresses import ClientAddresses
 
 ATTEMPT_TIMEOUT_NS = 2_500_000_000  # The timeout of one attempt is slightly longer than a node's own request timeout.
 MIN_DEADLINE_NS = 50_000_000
-# These errors come from the state machine, so every attempt with the same idempotency key gets the same error.
+# These errors are the result of executing the operation. The cluster caches that result for retries, so all attempts of
+# a write get the same error, and none of them has changed anything.
 _STATE_MACHINE_ERRORS = frozenset({"cas-mismatch", "wrong-type", "key-not-found", "answer-too-large"})
 _encode = msgspec.json.Encoder().encode
 
@@ -182,11 +183,13 @@ class Operations(Asker):
         try:
             yield from self._request(Written, "POST", "/members", body)
         except KvError as error:
-            # An earlier attempt, whose response was lost, may have made the change.
+            # The members are already as requested. That counts as success, because an earlier attempt may have made the
+            # change and lost its response.
             if error.code == "nothing-changes":
                 return
-            # An "unknown-member" error can mean that an earlier attempt removed the member but lost its response.
-            # Membership changes are atomic, so the current member list shows whether this change was applied.
+            # Suppose that an earlier attempt removed a member, but its response was lost. The retry then fails with
+            # "unknown-member" although the change succeeded. A change is applied completely or not at all, so the
+            # current member list shows whether that happened.
             may_have_applied = error.code == "unknown-member" and not error.definite
             if not may_have_applied or not (yield from self._has_change_applied(body)):
                 raise
@@ -254,7 +257,8 @@ class Operations(Asker):
             except _SessionLostError:
                 continue  # The session had expired and the write was not applied, so retry with a new session.
             except BaseException:
-                # Reuse the session. If the abandoned write arrives after a later one, the cluster rejects it.
+                # This write failed or was cancelled, and may still be in the network. Reusing its session is safe
+                # anyway: the next write has a higher sequence number, and after that one the cluster rejects this one.
                 self._idle_sessions.append(session)
                 raise
             self._idle_sessions.append(session)
@@ -278,10 +282,10 @@ class Operations(Asker):
         key: str = "",
         is_harmless: bool = False,
     ) -> Plan[T]:
-        """Sends an operation, with retries, until a node gives a final response or the deadline passes.
+        """Sends an operation, and retries until it succeeds, fails for good, or the deadline passes.
 
-        `key` is the idempotency key. Set `is_harmless` if it does not matter whether a failed attempt took effect, as
-        for a read.
+        `key` is the idempotency key, by which the cluster recognizes a retry. Set `is_harmless` for operations such as
+        reads, where the caller need not know whether a failed attempt took effect.
         """
         parameters = dict(query or {})
         if self._on_attempt is not None and path != "/sessions":

@@ -39,17 +39,22 @@ def all_voters(configuration: Configuration) -> tuple[str, ...]:
 
 
 def recorded_incarnations(configuration: Configuration) -> dict[str, int]:
-    """Returns the data directory id of each member that has one, together with the cluster-wide settings."""
+    """Returns a map from each member's name to the id of its data directory, for the members whose id is known.
+
+    The map also contains the cluster id and the session limit, because a configuration stores those two settings as
+    fake members (see `SETTINGS`).
+    """
     return {member.id: member.incarnation for member in configuration.members if member.incarnation}
 
 
 def cluster_settings(known: Mapping[str, int], configurations: Iterable[IndexedConfiguration]) -> dict[str, int]:
-    """Returns the cluster-wide settings: the cluster id and the session limit.
+    """Returns the cluster-wide settings: the cluster id and the maximum number of client sessions.
 
-    The newest configuration that has a value wins. If none has it, the value in `known` is used.
+    Each is read from the newest configuration that contains it. If none does, it is taken from `known`, the values that
+    this node remembers.
 
-    That fallback supports rolling upgrades. A leader of an old release (9a751d1) drops the settings when it changes the
-    voters, and the next upgraded leader writes them back.
+    That fallback is needed in a rolling upgrade. A leader that runs an old release (9a751d1) does not know the
+    settings, and omits them when it changes the voters. The next upgraded leader then restores them from memory.
     """
     sources = [known, *(recorded_incarnations(configuration) for _, configuration in configurations)]
     settings = {}
@@ -124,9 +129,10 @@ def build_final_configuration(configuration: Configuration) -> Configuration:
 
 
 def add_data_directory_ids(configuration: Configuration, reported: dict[str, int]) -> Configuration:
-    """Returns a copy of the configuration with its missing data directory ids filled in from `reported`.
+    """Returns a copy of the configuration that records which data directory each member uses.
 
-    Cluster-wide settings are stored like those ids, and are filled in too.
+    `reported` maps members to the ids of their directories. An id that is already recorded is never replaced.
+    `reported` may also hold the cluster id and the session limit, which are stored as fake members (see `SETTINGS`).
     """
     members = {member.id: member for member in configuration.members}
     for node_id, incarnation in reported.items():
@@ -137,9 +143,10 @@ def add_data_directory_ids(configuration: Configuration, reported: dict[str, int
 
 
 def _collect_members(sources: Iterable[Configuration], node_ids: Iterable[str]) -> tuple[Member, ...]:
-    """Looks up the `Member` record of each node id. The first configuration in `sources` that has the node wins.
+    """Returns the `Member` records for a new configuration, taking each from the first of `sources` that has it.
 
-    Cluster-wide settings are included, because they are stored as `Member` records too (see `SETTINGS`).
+    The result has the records of `node_ids`, and the fake members that store the cluster id and the session limit (see
+    `SETTINGS`).
     """
     members: dict[str, Member] = {}
     for source in sources:

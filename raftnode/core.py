@@ -137,7 +137,8 @@ def _restore_snapshot(core: Core, loaded: Loaded) -> None:
     core.snapshot = loaded.snapshot
     core.newest_snapshot_index = last.index
     if not core.rules.should_keep_log_after_snapshot(core.log.term_at(last.index), last.term):
-        # The log is outdated: the node crashed between storing a leader's snapshot and discarding its log.
+        # The log does not lead up to the snapshot, so discard it. This happens if the node crashed after it stored a
+        # snapshot from the leader, but before it discarded its old log.
         replace_log_with_snapshot(core, last)
         core.configurations = [loaded.snapshot.configured]
     core.state = core.machine.restore_state(State(), loaded.data, loaded.sessions)
@@ -150,7 +151,8 @@ def step(core: Core, event: Event, now: int) -> list[Effect]:
     if not core.started:
         _start_node(core, now)
     if core.role == LEADER and now >= core.quorum_check_at:
-        # Check the quorum before serving requests, because the leader may have been paused and replaced.
+        # This process may have been paused for so long that another leader was elected. So before it serves any
+        # request, it checks that it has recently heard from a quorum.
         elections.check_quorum(core, now)
     _dispatch_event(core, event, now)
 
@@ -303,7 +305,8 @@ def _accept_leader(core: Core, message: AppendEntries | InstallSnapshot | Timeou
         settings = core.known
         reason = _LOST_DISK
     else:
-        # Compare the leader's cluster id with the committed one only. An uncommitted id may still be overwritten.
+        # The sender is unknown, so check that it belongs to this node's cluster. Take this node's cluster id from a
+        # committed configuration, because a leader may still overwrite an id that is not committed.
         settings = recorded_incarnations(core.configurations[0][1])
         reason = _FOREIGN_CLUSTER
     if core.rules.may_follow_leader(known_incarnation, message.incarnation, settings.get(ORIGIN, 0), message.origin):
@@ -313,7 +316,7 @@ def _accept_leader(core: Core, message: AppendEntries | InstallSnapshot | Timeou
 
 
 def _report_ignored_peer(core: Core, peer: str, incarnation: int, reason: str) -> None:
-    """Logs that a peer's messages are ignored. Logs only once for each data directory of that peer."""
+    """Logs a warning that a peer's messages are ignored. Repeats it only if the peer gets a new data directory."""
     if core.ignored_peers.get(peer) != incarnation:
         core.ignored_peers[peer] = incarnation
         emit_protocol_event(core, "ignored", term=core.term, peer=peer, why=reason)
@@ -392,7 +395,8 @@ def _on_append_reply(core: Core, message: AppendReply, now: int) -> None:
         replication.on_append_reply(core, now, message)
         if core.unacked_rounds:
             reads.renew_lease(core, now)
-        # Do not send TimeoutNow after the transfer's deadline, because the transfer is about to be aborted.
+        # During a leadership transfer, a reply from the chosen successor can trigger TimeoutNow, which tells it to
+        # start an election. Skip that after the deadline, because the transfer is about to be aborted.
         if core.handover is not None and now < core.handover.deadline:
             leader_transfers.on_append_reply(core, core.handover, message.follower)
 
@@ -423,8 +427,8 @@ def _on_timeout_now(core: Core, message: TimeoutNow, now: int) -> None:
         elections.on_timeout_now(core, now, message)
 
 
-# Messages from unknown nodes are handled too, because this node's member list may be outdated (thesis 4.1).
-# The cluster configuration only decides whose votes and acknowledgements count.
+# Messages are handled even if the sender is not in this node's member list, because that list may be outdated (thesis
+# 4.1). Membership matters only later, when votes and acknowledgements are counted towards a quorum.
 _MESSAGE_HANDLERS: dict[type[Message], Callable[[Core, Any, int], None]] = {
     AppendEntries: _on_append_entries,
     AppendReply: _on_append_reply,

@@ -40,7 +40,8 @@ def become_follower(core: Core, now: int, term: int, leader: str, reason: str) -
     if is_new_term or vote != core.vote:
         set_hard_state(core, max(term, core.term), vote)
     if is_new_term:
-        # Pick a new random timeout in each term, or a node with a long timeout would never get to be a candidate.
+        # Pick a new random timeout in each term. If a node kept a long timeout forever, other nodes would always start
+        # elections first, and it would never be a candidate.
         randomize_election_timeout(core)
     core.role = FOLLOWER
     if previous_role != FOLLOWER:
@@ -63,15 +64,17 @@ def _set_leader(core: Core, leader: str) -> None:
 
 
 def on_leader_disconnected(core: Core, now: int) -> None:
-    """Schedules an early pre-vote, because a broken connection usually means that the leader's process has died.
+    """Starts to replace the leader early when the connection to it breaks, which usually means that it has crashed.
 
-    A false alarm is harmless: nodes that still hear from the leader deny the pre-vote (thesis 9.6). The shortcut is
-    disabled with leases, which rely on voters waiting for their full election timeout.
+    The follower schedules a pre-vote without waiting for its full election timeout. If the leader is alive after all,
+    no harm is done: nodes that still hear from it deny the pre-vote (thesis 9.6).
+
+    This is disabled if leader leases are enabled, because a lease is safe only if followers wait for the full timeout.
     """
     limits = core.limits
     if limits.hint and limits.pre_vote and not limits.lease_drift and core.role == FOLLOWER:
         _set_leader(core, "")
-        # Start the pre-vote after a random delay of one to three times `limits.hint`.
+        # Wait for one to three times the configured delay, at random, so that the followers do not all start at once.
         span_ns = limits.election_max - limits.election_min + 1
         early_at = now + limits.hint + 2 * limits.hint * (core.election_timeout_ns - limits.election_min) // span_ns
         core.election_at = max(min(core.election_at, early_at), core.bound_until)
@@ -86,7 +89,8 @@ def on_election_timeout(core: Core, now: int) -> None:
         return
     core.round += 1
     if not core.rules.may_campaign(core.id, core.configurations, core.commit):
-        # A non-voter cannot be elected. It requests pre-votes only to learn whether it was removed from the cluster.
+        # This node is not a voter, so it cannot be elected. It requests pre-votes anyway, because it may have been
+        # removed from the cluster without noticing, and the replies would tell it so.
         _request_votes(core, core.term + 1, pre=True)
     elif core.limits.pre_vote:
         _become_pre_candidate(core, now)
@@ -136,7 +140,7 @@ def _request_votes(core: Core, term: int, *, pre: bool, transfer: bool = False) 
 
 
 def count_own_vote_if_durable(core: Core, now: int) -> None:
-    """Counts the candidate's vote for itself if that vote has become durable."""
+    """Counts the candidate's vote for itself, but only once that vote is on disk and would survive a crash."""
     if core.persisted >= core.candidacy_persist and core.id not in core.votes:
         core.votes[core.id] = 1
         _tally_votes(core, now)
@@ -145,7 +149,8 @@ def count_own_vote_if_durable(core: Core, now: int) -> None:
 def on_request_vote(core: Core, now: int, message: RequestVote) -> None:
     """Grants or denies a vote or a pre-vote."""
     if not core.voters:
-        # A node that has not joined a cluster yet denies all votes. It may have lost its disk (thesis 4.2.1).
+        # A node that has not joined a cluster yet denies all votes (thesis 4.2.1). It could be a former member that
+        # lost its disk, and so forgot that it has already voted in this term.
         _send_vote_reply(core, message, granted=False)
         return
     if not message.transfer and _must_withhold_vote(core, now, pre=message.pre):
@@ -185,13 +190,18 @@ def _emit_vote_granted_event(core: Core, message: RequestVote) -> None:
 
 
 def _must_withhold_vote(core: Core, now: int, *, pre: bool) -> bool:
-    """Checks whether this node has recently heard from a leader, or promised not to vote before it restarted."""
+    """Checks whether this node must deny votes because the current leader may still be alive.
+
+    That is the case if the node has heard from a leader recently. It is also the case just after a restart if leases
+    are enabled, because the node may have heard from a leader just before it stopped.
+    """
     if now < core.bound_until:
         return True
     heard_at = core.heard_at
     if core.role == LEADER:
         heard_at, _ = last_quorum_and_disk_contact(core, now)
-    # If leases are enabled, a leader may hold one even if this node no longer knows who the leader is.
+    # A leader's lease assumes that its followers do not vote soon after a heartbeat. So with leases enabled, a recent
+    # heartbeat blocks the vote even if this node has since forgotten who the leader is.
     may_have_leader = core.leader != "" or core.limits.lease_drift > 0
     if not core.limits.sticky or not may_have_leader:
         return False
@@ -200,7 +210,9 @@ def _must_withhold_vote(core: Core, now: int, *, pre: bool) -> bool:
 
 def _send_vote_reply(core: Core, message: RequestVote, *, granted: bool) -> None:
     if granted:
-        term = message.term  # A granted pre-vote carries the candidate's next term instead of the voter's term.
+        # Reply with the term of the request. In a pre-vote, that is the term in which the candidate plans to run, which
+        # this voter has not adopted.
+        term = message.term
         kind = VOTE
     else:
         term = core.term
@@ -217,7 +229,8 @@ def on_vote_reply(core: Core, now: int, message: VoteReply) -> None:
     if message.excluded >= max(core.configured_at, core.removed_at + 1):
         core.removed_at = message.excluded
         operator_warnings.report_removal_from_cluster(core, message.excluded)
-    # A granted pre-vote only echoes the term that the candidate proposed, so its higher term is ignored.
+    # A reply with a higher term normally makes this node a follower. A granted pre-vote is the exception: its term is
+    # just the future term that this node proposed in its request.
     is_granted_pre_vote = message.pre and message.granted
     if core.rules.reply_forces_step_down(message.term, core.term) and not is_granted_pre_vote:
         become_follower(core, now, message.term, "", "a voter has a higher term")
@@ -278,9 +291,10 @@ def check_quorum(core: Core, now: int) -> None:
 
 
 def last_quorum_and_disk_contact(core: Core, now: int) -> tuple[int, str]:
-    """Returns when the leader last heard from a quorum or from its own disk, whichever was longer ago.
+    """Returns the last time at which the leader was in contact with both a quorum and its own disk.
 
-    The time is in nanoseconds and never decreases. The second result is a message that names the silent one.
+    That is the earlier of the two times of last contact. It is in nanoseconds and never decreases. The second result is
+    a log message that says whether the quorum or the disk has been silent for longer.
     """
     contacts = {peer: progress.contact_at for peer, progress in core.progress.items()}
     contacts[core.id] = now

@@ -31,10 +31,11 @@ _CLOCK_SAMPLES = 20
 
 
 def _measure_clock_offset_ns() -> int:
-    """Measures the offset between `_CLOCK` and the monotonic clock.
+    """Measures by how much `_CLOCK` (the time since boot) is ahead of this process's monotonic clock.
 
-    The process can be preempted between reading the two clocks. That would shift all event timestamps, and events of
-    different nodes would appear out of order. So the function takes several samples and uses the fastest.
+    The offset is used to timestamp events. If the process is preempted between reading the two clocks, the offset is
+    wrong, and events of different nodes would appear out of order. So the function measures several times, and keeps
+    the measurement that took the least time.
     """
     samples = []
     for _ in range(_CLOCK_SAMPLES):
@@ -55,7 +56,10 @@ def _host_monotonic_ns() -> int:
 
 
 class EventFile:
-    """Buffers events and writes them once per iteration of the event loop. With an empty path it does nothing."""
+    """Writes the node's event log (elections, votes, commits and so on) to a file or pipe.
+
+    Events are buffered, and written once per iteration of the event loop. If the path is empty, they are discarded.
+    """
 
     def __init__(self, node: str, path: str) -> None:
         """Opens the file. Raises OSError if that fails, for example for a named pipe without a reader."""
@@ -102,9 +106,10 @@ class EventFile:
             self._is_late = self._is_late or bool(self._pending)
 
     def _update_late_state(self, new_bytes: int, now_ns: int) -> bytes:
-        """Returns a marker line if the reader has just fallen behind (`events-late`) or caught up (`events-whole`).
+        """Returns a line that tells the program reading the event log whether it may be missing events.
 
-        Returns b"" if nothing has changed.
+        The line is `events-late` if the pipe has just become so full that events may be dropped, and `events-whole` if
+        the reader has emptied it again. If neither has just happened, the result is b"".
         """
         unread_bytes = 0
         if self._pipe is not None:
@@ -121,10 +126,10 @@ class EventFile:
 
 
 def _get_max_unread_bytes(pipe: int) -> int:
-    """Returns the number of unread bytes in the pipe at which the node warns that events may be dropped.
+    """Returns how many unread bytes the pipe may hold before the node warns its reader that events may be dropped.
 
-    The warning line itself must still fit. Small writes waste space in a pipe's pages, so the limit is only a quarter
-    of the capacity.
+    The warning goes through the same pipe, so it must be written while there is still room. A pipe can be full well
+    below its nominal capacity, because small writes leave its pages partly empty. So the limit is a quarter of it.
     """
     if sys.platform == "linux":
         return fcntl.fcntl(pipe, fcntl.F_GETPIPE_SZ) // 4

@@ -19,7 +19,9 @@ from .answers import HttpAnswer, error_response, success_response
 from .bodies import PointBody, Points
 
 ENVIRONMENT_VARIABLE = "RAFTNODE_POINTS"
-CRASH_DELAY_SECONDS = 0.01  # a crashing failpoint waits this long first, so that other threads can make progress
+# A failpoint waits this long before it kills the process. The other threads keep running meanwhile, so a message that a
+# buggy node sends too early has time to leave.
+CRASH_DELAY_SECONDS = 0.01
 STALL_SECONDS = 0.5
 
 
@@ -48,7 +50,10 @@ class Failpoints:
             return success_response(Points(tuple(self._armed), tuple(self._fired)))
 
     def hit(self, point: str) -> None:
-        """Triggers the failpoint `point` if it is armed and due. It then sleeps, raises OSError or crashes the node."""
+        """Injects a fault if a test has requested one for this visit to the place in the code named `point`.
+
+        The fault is a pause, an OSError, or a crash of the node.
+        """
         if not self._armed:
             return
         failpoint = self._count_failpoint_hit(point)
@@ -63,7 +68,10 @@ class Failpoints:
             os.kill(os.getpid(), signal.SIGKILL)
 
     def _count_failpoint_hit(self, point: str) -> PointBody | None:
-        """Counts one pass through `point`. A failpoint fires on its nth pass; returns it then, and None otherwise."""
+        """Counts one visit to the place in the code named `point`, and returns the fault to inject now, or None.
+
+        For example, a failpoint that was set with `nth=3` is returned on the third visit, and is then removed.
+        """
         with self._lock:
             failpoint = self._armed.pop(point, None)
             if failpoint is None:

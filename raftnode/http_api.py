@@ -82,7 +82,8 @@ class LocalRequest(msgspec.Struct, frozen=True):
     name: str
     first: int = 0  # for /log: the first index, or 0 if the request does not specify one
     limit: int = PAGE_ITEMS  # for /log: the maximum number of entries
-    failpoint: PointBody | None = None  # for POST /points: the failpoint to arm
+    # For POST /points: which fault to inject, and at which place in the storage code.
+    failpoint: PointBody | None = None
 
 
 class _InvalidRequestError(Exception):

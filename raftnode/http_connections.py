@@ -33,7 +33,8 @@ MAX_PIPELINED_REQUESTS = 32  # reading pauses while a connection has more reques
 MAX_BUFFERED_BYTES = 256 * 1024 * 1024
 MAX_CONTENT_LENGTH_DIGITS = 18
 BACKLOG = 1024
-# The most connections accepted per event loop iteration. A higher value wastes accept calls when few connect.
+# The most new connections that the node accepts per iteration of the event loop. It is low because usually only one
+# client is waiting, and every further `accept` call is then wasted.
 ACCEPTS_PER_ITERATION = 4
 
 _STATUS_LINES = {
@@ -111,7 +112,8 @@ class RequestReader:
         self._fields_span_feed = self._in_fields
         self._parse(data)
         if self._in_fields and self._fields_span_feed:
-            # Count unfinished headers towards the size limit here, because the parser reports only complete ones.
+            # These bytes continue headers that are still incomplete. The parser reports a header only once it ends, so
+            # count the bytes here. Otherwise an endless header would never hit the size limit.
             self._fed_header_bytes += len(data)
             self._check_header_size()
 
@@ -123,7 +125,11 @@ class RequestReader:
             self._reject(400, "bad-http", f"this is not HTTP/1.1: {error}")
 
     def _parse_until_upgrade(self, data: bytes | memoryview) -> bytes | memoryview:
-        """Parses up to the next request for a protocol upgrade, ignores the upgrade, and returns the unparsed data."""
+        """Feeds `data` to the HTTP parser, and returns the bytes that it has not parsed yet.
+
+        The parser stops early at a request to switch protocols (an Upgrade header). The node does not support that, so
+        it treats the request as ordinary HTTP, and the caller continues with the returned bytes.
+        """
         try:
             self._parser.feed_data(data)
         except httptools.HttpParserUpgrade as upgrade:
@@ -177,14 +183,15 @@ class RequestReader:
 
     def on_message_begin(self) -> None:
         self.in_request = self._in_headers = self._in_fields = True
-        # True if the current headers or trailers began in an earlier read from the socket.
+        # True if the headers (or trailers) that are being parsed are spread over more than one read from the socket.
         self._fields_span_feed = False
         self._target = b""
         self._fields: list[tuple[bytes, bytes]] = []
         self._body_parts: list[bytes] = []
         self._body_bytes = 0
         self._parsed_header_bytes = 0  # the total size of the URL and the headers parsed so far
-        # The total size of the socket reads that ended without finishing the headers or trailers they continued.
+        # The bytes received so far for headers (or trailers) that are still incomplete, for the size limit. It counts
+        # only socket reads that lie entirely within them.
         self._fed_header_bytes = 0
 
     def on_url(self, part: bytes) -> None:
@@ -204,7 +211,8 @@ class RequestReader:
         self._in_headers = self._in_fields = False
         self._headers = headers = select_relevant_headers(self._fields)
         version = self._parser.get_http_version()
-        # Only HTTP/1.1 connections are kept alive. An HTTP/1.0 client would need an explicit keep-alive header.
+        # Connections of HTTP/1.0 clients are closed after one response. Keeping them open would require the response
+        # header "Connection: keep-alive", which this server does not send.
         self._is_http_1_1 = version == "1.1"
         content_length = headers.get(b"content-length", b"0")
         if version == "2.0":
@@ -218,7 +226,9 @@ class RequestReader:
         )
 
     def on_chunk_header(self) -> None:
-        self._in_fields = True  # Assume that this is the last chunk and that trailers follow, until body data arrives.
+        # Trailers follow only the last chunk of a body, but the parser does not say which chunk is the last. So assume
+        # that trailers come next. If body data arrives instead, the flag is cleared again.
+        self._in_fields = True
 
     def on_body(self, part: bytes) -> None:
         self._in_fields = self._fields_span_feed = False
@@ -235,7 +245,9 @@ class RequestReader:
         if self.is_finished:
             return
         if self._parser.should_upgrade() and method != "CONNECT":
-            return  # The request asks for a protocol upgrade. It is parsed again without its Upgrade header.
+            # Do not queue a request to switch protocols yet. `_ignore_upgrade` parses it again without its Upgrade
+            # header, and it is queued then.
+            return
         target = self._target
         if not target.startswith(b"/"):
             target = b"/" + _SCHEME_AND_AUTHORITY.sub(b"", target).removeprefix(b"/")
@@ -255,9 +267,8 @@ class NodeHandlers:
     cancel_request: Callable[[int], None]  # takes the id of a request whose client has disconnected
     serve_local_request: Callable[[LocalRequest], HttpAnswer]
     auth_token: bytes  # the token that clients must send; empty if there is none
-    record_response_metrics: Callable[
-        [str, int, float], None
-    ]  # The callback takes the route, the HTTP status, and the latency in seconds.
+    # Called after each response with the name of the route, the HTTP status, and the latency in seconds.
+    record_response_metrics: Callable[[str, int, float], None]
 
 
 class ConnectionTable:
@@ -361,7 +372,8 @@ class ClientConnection(asyncio.Protocol):
 
     def eof_received(self) -> bool:
         self._received_eof = True
-        # Return True to keep the socket open if responses still have to be sent.
+        # The client has stopped sending, but may still be reading. Returning True makes asyncio keep the socket open
+        # for the remaining responses.
         return bool(self._pending_token or self._reader.queue)
 
     def pause_writing(self) -> None:

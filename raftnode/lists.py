@@ -30,7 +30,9 @@ class Grown:
     def __init__(
         self, head: list[Any], full_chunks: tuple[list[Any], ...] = (), tail: list[Any] | None = None, size: int = 0
     ) -> None:
-        self._head = head  # The initial elements, before any appends. The request size limit bounds their number.
+        # The elements that the list had before any append. They were written by one request, so there cannot be very
+        # many.
+        self._head = head
         self._full_chunks = full_chunks
         self._tail = tail or []
         self._length = len(head) + len(full_chunks) * CHUNK_LENGTH + len(self._tail)

@@ -28,7 +28,8 @@ class Log:
 
     def __init__(self, entries: Sequence[Entry] = (), base: Base = NO_LOG) -> None:
         self._entries: list[Entry] = []
-        # For each index from `base` on: the hash of the log up to that index, and its total size in bytes.
+        # These two lists have one item per log index, starting at `base`: the hash of all entries up to that index, and
+        # the running total of their sizes in bytes.
         self._digests: list[bytes] = []
         self._sizes = array("Q", (0,))
         # The first index of each term, and that term. Log backtracking uses them to skip a whole term at a time.
@@ -96,9 +97,9 @@ class Log:
         return tuple(self._entries[start:end])
 
     def last_within(self, index: int, last: int, max_bytes: int) -> int:
-        """Returns the highest index up to which the entries after `index` fit into `max_bytes`.
+        """Returns the last index of a batch of entries that starts after `index` and takes at most `max_bytes`.
 
-        The result is at most `last`. At least one entry is included, even if it is too large.
+        The batch ends at `last` at the latest. It has at least one entry, even if that entry alone is too large.
         """
         sizes = self._sizes
         start = index - self.base
@@ -122,9 +123,10 @@ class Log:
 
     @property
     def chain(self) -> Sequence[bytes]:
-        """Returns the chained digest at each index from `base` on.
+        """Returns one hash for each log index from `base` on. Each hash covers all entries up to its index.
 
-        The sequence is updated in place, so a checker can keep it and compare logs cheaply after every step.
+        The result is the log's own list and not a copy. The simulator can therefore keep it, and use it to compare the
+        logs of the nodes cheaply after every step.
         """
         return self._digests
 

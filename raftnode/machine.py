@@ -102,20 +102,21 @@ def json_equal(left: Value, right: Value) -> bool:
 def get_session_without_touching(sessions: dict[str, Session], name: str) -> Session | None:
     """Looks up a client session without marking it as recently used.
 
-    Only the leader does this lookup. If the lookup changed the eviction order, the replicas would evict different
-    sessions (thesis 6.3).
+    The least recently used sessions are evicted first, and all replicas must evict the same ones (thesis 6.3). This
+    lookup runs only on the leader, so it must not change that order.
     """
     return sessions.get(name)
 
 
 def cached_answer(session: Session, sequence: int, proposed: bool) -> Answer | None:  # noqa: FBT001 - see `Machine`
-    """Deduplicates a client's request by its sequence number (thesis 6.3).
+    """Returns the earlier result of a request that a client has retried, so that it is not applied twice (thesis 6.3).
 
-    Returns None for a new request, and the cached result for a retry of the session's last request. An older request
-    gets an error, because only the last result is cached.
+    The result is None if the sequence number is new. A session remembers only its last result, so a retry of an older
+    request gets an error.
 
-    `proposed` is true if the request is not in the log yet. The result is then None, because a duplicate may be in the
-    log but not applied. The request is checked when it is applied.
+    With `proposed`, the leader has received the request but not logged it yet, and the result is always None. It is too
+    early to tell: the first copy may be in the log without having been applied. So retries are detected only when they
+    are applied.
     """
     if proposed or sequence > session.sequence:
         return None
@@ -125,7 +126,10 @@ def cached_answer(session: Session, sequence: int, proposed: bool) -> Answer | N
 
 
 def command_checksum(command: Operation | Batch | Txn) -> int:
-    """Returns a checksum that distinguishes a retry from another command that wrongly reuses its sequence number."""
+    """Returns a checksum of a command, which its client's session stores.
+
+    If a later request has the same sequence number but another checksum, it is not a retry but a client's mistake.
+    """
     return crc32c(_encode_in_order(command))
 
 
@@ -288,9 +292,10 @@ def restore_state(_current: State, data: dict[str, Value], sessions: dict[str, S
 
 
 def _to_sorted_store(data: dict[str, Value]) -> SortedStore:
-    """Returns the data as a `SortedStore`.
+    """Returns the data as a `SortedStore`, converting it if it is a plain dict.
 
-    Data from a large snapshot already is one. Its keys were sorted during decoding, to avoid blocking the event loop.
+    Converting sorts all keys, which would block the event loop if there were many. Large snapshots avoid that: they are
+    decoded directly into a `SortedStore`.
     """
     if isinstance(data, SortedStore):
         return data
@@ -307,9 +312,10 @@ def _load_session(saved: SavedSession) -> Session:
 
 @dataclass(frozen=True, slots=True)
 class Machine:
-    """The functions of the state machine. A build with a planted bug replaces one of them.
+    """The functions that make up the key-value state machine.
 
-    The functions are called with positional arguments.
+    They are fields so that a deliberately buggy version of the node can replace one of them. They are called with
+    positional arguments only.
     """
 
     execute_command: Callable[[SortedStore, Operation | Batch | Txn, int], Answer] = execute_command
@@ -325,9 +331,12 @@ KEY_VALUE = Machine()
 
 
 def apply(machine: Machine, state: State, entry: Entry, index: int, local_limit: int) -> Answer:
-    """Applies the entry at `index`. A retried request of a session gets its first answer again and changes nothing.
+    """Applies the log entry at `index` to the state, and returns the result for the client.
 
-    `local_limit` is this node's session limit, which applies only to `Register` entries that carry none.
+    If the entry is a retry of a request that was already applied, nothing changes and the first result is returned.
+
+    An entry that opens a session usually states the maximum number of sessions. If it does not, `local_limit`, this
+    node's own setting, is used.
     """
     command = entry.command
     identity = entry.identity
@@ -336,7 +345,9 @@ def apply(machine: Machine, state: State, entry: Entry, index: int, local_limit:
     if type(command) is Register:
         entry_limit = 0
         if identity is not None:
-            entry_limit = identity.sequence  # A request that opens a session carries the session limit in this field.
+            # A request that opens a session has no sequence number yet, so the leader uses that field to send the
+            # maximum number of sessions.
+            entry_limit = identity.sequence
         return _open_session(state, index, machine.session_limit(entry_limit, local_limit))
     if identity is None:
         answer = machine.execute_command(state.data, command, index)
@@ -381,16 +392,20 @@ def _expire_sessions(state: State, max_sessions: int) -> None:
 
 
 def _count_response_bytes(data: SortedStore, value: Value) -> int:
-    """Returns the JSON size of `value`, and adds it to the store's count of bytes returned to clients."""
+    """Adds the JSON size of `value` to the total of bytes returned to clients, and returns that size.
+
+    The Raft core watches the total to limit how much work it does at once.
+    """
     size = json_size(value)
     data.response_bytes += size
     return size
 
 
 def json_size(value: Value) -> int:
-    """Returns the size of a value's JSON encoding in bytes, or 0 for null, booleans and numbers.
+    """Returns the size of a value as JSON, in bytes. Null, booleans and numbers are so small that they count as 0.
 
-    A list that was appended to can be huge, so it tracks its own size. Other values are small enough to encode.
+    Most values are simply encoded to measure them. A list that has grown by appends may be too large for that, so it
+    keeps a running total of its size.
     """
     if value is None or type(value) in {bool, int, float}:
         return 0

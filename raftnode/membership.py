@@ -99,8 +99,8 @@ def on_step_down(core: Core) -> None:
 def add_session_limit_to_request(core: Core, request: Request) -> Request:
     """Adds the maximum number of sessions to a request that opens one, so that all replicas enforce the same limit.
 
-    The limit goes into the unused sequence number field, so that nodes of an old release (9a751d1) can still decode the
-    request.
+    Nodes of an old release (9a751d1) could not decode a new field. So the limit goes into the existing field for the
+    sequence number, which this kind of request does not use.
     """
     if not core.incarnation:
         return request
@@ -132,9 +132,11 @@ def advance_membership_change(core: Core, now: int) -> None:
 
 
 def _advance_catch_up(core: Core, change: MembershipChange, now: int) -> None:
-    """Appends the joint configuration once all joining voters have caught up with the log (thesis 4.2.1).
+    """Continues a membership change with the joint configuration, once all new voters have nearly the whole log.
 
-    A node has caught up if it fetched all the entries that it lacked in less than an election timeout.
+    The leader's log keeps growing, so a new node catches up in rounds: in each, it fetches the entries that it lacked
+    when the round began. It is ready once a round takes less than an election timeout (thesis 4.2.1). The change is
+    aborted if a node needs too many rounds or stops responding.
     """
     for voter, catch_up in change.new_voters.items():
         progress = core.progress.get(voter)
@@ -160,7 +162,8 @@ def _advance_catch_up(core: Core, change: MembershipChange, now: int) -> None:
 def _enter_joint(core: Core, change: MembershipChange) -> None:
     """Appends the joint configuration C_old,new to the log.
 
-    It records each new voter's data directory id, so that no other node can vote under that voter's name.
+    The entry also records the id of each new voter's data directory. If such a voter later comes back with an empty
+    disk, its id no longer matches, and the cluster does not count its votes.
     """
     change.entered_joint = True
     reported = {}
@@ -187,7 +190,8 @@ def _record_incarnations(core: Core) -> None:
     recorded = config.recorded_incarnations(core.configuration)
     names = (*core.configuration.voters, *config.SETTINGS)
     unrecorded = {name: reported[name] for name in names if name in reported and name not in recorded}
-    core.has_unrecorded_ids = False  # This becomes True again when another follower reports its data directory id.
+    # All data directory ids that followers have reported so far get written to the log below.
+    core.has_unrecorded_ids = False
     if unrecorded:
         _append_configuration(core, config.add_data_directory_ids(core.configuration, unrecorded))
 
@@ -197,7 +201,10 @@ def _append_configuration(core: Core, configuration: Configuration) -> None:
 
 
 def _reply_when_applied(core: Core, token: int) -> None:
-    """Registers the client request `token`, unless it is 0, to get a reply when the last log entry is applied."""
+    """Makes the client request with the id `token` wait for the entry that was just appended to the log.
+
+    The client gets its reply when that entry is applied. A `token` of 0 means that no client is waiting.
+    """
     if token:
         index = core.log.last_index
         core.waiters.setdefault(index, []).append((token, core.term))
@@ -207,8 +214,9 @@ def _reply_when_applied(core: Core, token: int) -> None:
 def drop_superseded_configurations(core: Core) -> None:
     """Forgets old cluster configurations once a newer one is committed and applied."""
     configurations = core.configurations
-    # Keep a configuration until its successor is applied, because a snapshot needs the one at the applied index.
-    # Check the commit index too, because a node with a planted bug may apply uncommitted entries.
+    # A snapshot must contain the configuration at the applied index, so keep a configuration until the next one is
+    # applied. Applied entries are normally committed too, but a deliberately buggy node may apply them early, so check
+    # both.
     bound = min(core.applied, core.commit)
     while len(configurations) > 1 and configurations[1][0] <= bound:
         del configurations[0]

@@ -177,7 +177,8 @@ class Snapshot(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 # --- peer messages (figure 2) -----------------------------------------------------------------------------------------
-# A reply repeats the `round` number of its request, so that replies to earlier requests can be recognized.
+# Many requests carry a counter named `round`, and the reply repeats it. That lets the sender tell a reply to its latest
+# request from a delayed reply to an earlier one.
 # In every message but ReadIndexReply, the second field names the sender; `wire.py` relies on that.
 
 
@@ -202,7 +203,8 @@ class VoteReply(msgspec.Struct, frozen=True, gc=False, tag="voted", array_like=T
     pre: bool
     round: Count
     incarnation: Count = 0  # Identifies the voter's data directory.
-    # If not 0, tells the candidate that it was removed: the configuration committed at this index omits it.
+    # Tells a candidate that it is no longer a member. The value is the log index of a committed configuration that does
+    # not include the candidate. It is 0 otherwise.
     excluded: Count = 0
 
 
@@ -215,11 +217,13 @@ class AppendEntries(msgspec.Struct, frozen=True, gc=False, tag="append", array_l
     entries: tuple[Entry, ...]
     commit: Count
     # The heartbeat's sequence number, which the reply repeats.
-    # With round 0, the message only announces the commit index, and the follower replies only to reject it.
+    # The number 0 marks a message that only announces a new commit index. The follower does not acknowledge such a
+    # message, but it may still reject it.
     round: Count
     incarnation: Count = 0  # The id of the leader's data directory. Nodes of an old release (9a751d1) send 0.
     origin: Count = 0  # Identifies the leader's cluster (see `configuration.py`), or 0 if it is not recorded yet.
-    # If not 0, tells the follower that it has lost entries: it had acknowledged the log up to this index.
+    # Normally 0. If the follower turns out to lack entries that it once acknowledged, this is the last index that it
+    # acknowledged, so that the follower can report the data loss.
     lost: Count = 0
 
 
@@ -230,12 +234,13 @@ class AppendReply(msgspec.Struct, frozen=True, gc=False, tag="appended", array_l
     success: bool
     match: Count  # On success, the index of the last entry received. On rejection, the request's `prev_index`.
     # On rejection, the index from which the leader should retry: the start of the conflicting term or the log's end.
-    # `hint_index` is 0 if the leader's term was stale.
+    # It is 0 if the follower rejected the message for its outdated term, without comparing the logs.
     hint_index: Count
     hint_term: Count  # On rejection, the conflicting term, or 0 if the log was too short.
     round: Count
     incarnation: Count = 0  # Identifies the follower's data directory.
-    # The follower promises not to vote for this many nanoseconds. The leader's lease relies on that promise.
+    # For this many nanoseconds after the leader's message, the follower promises not to vote. If a majority promises
+    # that, no new leader can be elected meanwhile, so the leader can serve reads on its own (a lease).
     patience: Count = 0
 
 
@@ -276,7 +281,9 @@ class InstallSnapshot(msgspec.Struct, frozen=True, gc=False, tag="install", arra
     # The number of the snapshot part in this message, counted from 0.
     # An offset past the last part is a query without data: it asks which part the follower needs next.
     offset: Count
-    data: bytes  # The server fills in the bytes of the part, because the Raft core has no access to the disk.
+    # The content of this part of the snapshot. The Raft core cannot read files, so it leaves the field empty, and the
+    # server fills it in before sending.
+    data: bytes
     incarnation: Count = 0  # The id of the leader's data directory.
     origin: Count = 0
 
@@ -288,7 +295,8 @@ class InstallReply(msgspec.Struct, frozen=True, gc=False, tag="installed", array
     id: str  # The snapshot's id.
     offset: Count  # The number of the snapshot part that the follower expects next, so that a transfer can resume.
     done: bool  # True once the follower has stored everything that the snapshot covers on its disk.
-    match: Count  # If `done` is true, this is the snapshot's last included index.
+    # If `done` is true, the last log index that the snapshot covers. The follower now matches the leader up to there.
+    match: Count
     incarnation: Count = 0  # Identifies the follower's data directory.
 
 
@@ -483,7 +491,7 @@ class Forgotten(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class SnapshotWanted(msgspec.Struct, frozen=True, gc=False):
-    """An operator requests a snapshot now, however little has been applied since the last one."""
+    """Tells the Raft core that an operator wants a snapshot now, even if the log is too short to trigger one."""
 
 
 @final
@@ -615,7 +623,8 @@ class Limits(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True):
     # The maximum clock drift between nodes, in parts per million. A nonzero value enables lease reads (thesis 6.4.1).
     # Leases allow stale reads if clocks drift more than `lease_drift`, or stop while a machine is suspended.
     lease_drift: int = 0
-    # If its connection to the leader breaks, a follower starts a pre-vote after 1 to 3 times this delay (0: disabled).
+    # Speeds up failover. A follower whose connection to the leader breaks does not wait for its election timeout, but
+    # starts a pre-vote after 1 to 3 times this delay. 0 disables that.
     hint: int = 0
     entries_per_message: int = 256
     # The maximum total size of the entries in one AppendEntries. A single larger entry is still sent.

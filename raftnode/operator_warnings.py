@@ -24,7 +24,10 @@ def report_lost_entries(core: Core, peer: str, last_index: int, acknowledged_ind
 
 
 def report_removal_from_cluster(core: Core, index: int) -> None:
-    """Reports that the committed entry at `index` removed this node. The node's own log may not have that entry."""
+    """Warns the operator that this node is no longer a member of the cluster.
+
+    `index` is the log index of the removal. The node learns it from a peer, and may never have received that entry.
+    """
     advice = (
         f"this node was removed from the cluster by log entry {index}, and no longer takes part: "
         f"stop it, or add it again (splitbrain kv join {core.id})"

@@ -34,7 +34,7 @@ class Bug:
     name: str
     number: int  # The bug's number in this project's list of bugs from real systems, or 0 if it is not listed.
     build: Build
-    bare: bool  # True if a test of real processes finds the bug without any special options.
+    bare: bool  # True if `splitbrain run` finds the bug on real processes with its default workloads and faults.
     needs_scenario: bool  # True if random runs never trigger the bug, so that it needs a hand-written scenario.
     breaks: str = ""  # The violated rule, with its section in the paper or the thesis.
     caught_by: str = ""  # The workload and faults that expose the bug, or the simulator invariant that detects it.
@@ -97,7 +97,8 @@ def similar_public_bugs(source: str) -> Callable[[Bug], Bug]:
 
 
 SECOND = 1_000_000_000
-# With these settings, an isolated leader keeps its role for 8 seconds, which gives a bug time to show.
+# Settings under which a partitioned leader steps down only after 8 seconds. Bugs that need an outdated leader then have
+# more time to show.
 SLOW_STEP_DOWN = Limits(check_quorum=8 * SECOND)
 # With these settings, the leader sends one entry at a time, so that followers lag behind for longer.
 SLOW_REPLICATION = Limits(entries_per_message=1, window=1)

@@ -41,7 +41,8 @@ from .planted_bug_decorators import (
 from .rules import RAFT, Quorum, VoterSets, quorum_value
 from .storage import DURABLE
 
-# A snapshot is taken every few entries and little of the log is kept, so a lagging follower soon needs a snapshot.
+# Settings that make snapshot transfers frequent. Nodes take a snapshot every 20 entries and keep only 2 older ones, so
+# a follower that lags even slightly must be sent a snapshot.
 FREQUENT_SNAPSHOTS = Limits(snapshot_entries=20, kept_entries=2)
 
 # --- applying ---------------------------------------------------------------------------------------------------------
@@ -87,7 +88,10 @@ def no_dedup(_session: Session, _sequence: int, _proposed: bool) -> Answer | Non
 @caught_by("exactly-once, append: a client repeats a request at a new leader that has not applied the first copy yet")
 @planted(38, KEY_VALUE.cached_answer)
 def dedup_at_propose(session: Session, sequence: int, proposed: bool) -> Answer | None:
-    """Deduplicates requests before logging them instead of when applying them, so a quick retry is applied twice."""
+    """Checks for a retried request when the leader receives it, instead of when it is applied.
+
+    If the first copy is in the log but not applied yet, the check misses it, and both copies are applied.
+    """
     return cached_answer(session, sequence, not proposed)
 
 
@@ -96,7 +100,10 @@ def dedup_at_propose(session: Session, sequence: int, proposed: bool) -> Answer 
 @similar_public_bugs("atomix/atomix#982: there, each node expired sessions by its own clock; here, by counting uses")
 @planted(40, KEY_VALUE.get_session_without_touching, Limits(sessions=4))
 def session_expiry_by_own_use(sessions: dict[str, Session], name: str) -> Session | None:
-    """Marks a session as recently used on the leader only, so the replicas evict different sessions."""
+    """Marks a client session as recently used when the leader receives a request, which followers never see.
+
+    The least recently used session is evicted first, so the leader and the followers then evict different sessions.
+    """
     session = sessions.pop(name, None)
     if session is not None:
         sessions[name] = session
@@ -144,7 +151,10 @@ def read_without_quorum(
 @similar_public_bugs("etcd-io/etcd#7331, RedisLabs/redisraft#22, tikv/tikv#9239")
 @planted(27, RAFT.read_index, SLOW_REPLICATION)
 def read_before_noop(commit_index: int, _first_index_of_term: int) -> int:
-    """Reads at a new leader's commit index, which may precede writes that have already completed."""
+    """Lets a new leader serve reads before it has committed an entry of its own term.
+
+    Until then its commit index may be outdated, so a read can miss writes that the previous leader acknowledged.
+    """
     return commit_index
 
 
@@ -174,7 +184,7 @@ def follower_read_no_wait(_applied: int, _index: int) -> bool:
 @similar_public_bugs("redpanda-data/redpanda#3003")
 @planted(42, RAFT.same_entry, SLOW_STEP_DOWN, bare=True)
 def reply_by_index(_waiter_term: int, _entry_term: int) -> bool:
-    """Replies to a client with the result of whichever entry was applied at its index."""
+    """Gives a client the result at its write's log index, even if another leader has put a different entry there."""
     return True
 
 
@@ -218,7 +228,10 @@ def cas_before_log(command: Command, get_value: Callable[[str], Value]) -> Comma
 @similar_public_bugs("the classic bank example: both checks pass, and money comes from nothing")
 @planted(68, RAFT.admit)
 def bank_check_before_log(command: Command, get_value: Callable[[str], Value]) -> Command | Answer:
-    """Evaluates a transaction's conditions on the leader's current state, and logs only its operations."""
+    """Checks a transaction's conditions when the leader receives it, instead of when it is applied.
+
+    If they hold, the transaction is logged without them. So two concurrent withdrawals can both pass a balance check.
+    """
     if not isinstance(command, Txn):
         return command
     values = [(compare, get_value(compare.key)) for compare in command.compares]
@@ -237,7 +250,8 @@ def txn_in_two_entries(entry: Entry) -> tuple[Entry, ...]:
         return (entry,)
     first, rest = txn.then[:1], txn.then[1:]
     other_compares = tuple(compare for compare in txn.compares if compare.key != first[0].key)
-    # Pad the second entry with a read. The response needs one result per operation, or the node would crash.
+    # The client's response is built from the second entry, and the node would crash unless it has one result per
+    # operation. So a read takes the place of the operation that was moved to the first entry.
     second = Txn(other_compares, (Get(first[0].key), *rest), txn.otherwise)
     return (Entry(entry.term, Txn(txn.compares, first)), Entry(entry.term, second, entry.identity))
 
@@ -370,7 +384,10 @@ def damage_read_as_end(_next_valid_offset: int | None) -> bool:
 @caught_by("form: a power cut between two records leaves entries of a term that the node does not know")
 @planted(53, DURABLE.split_into_records)
 def entries_before_term(batch: Sequence[Persist], stored_term_and_vote: HardState) -> Sequence[Sequence[Persist]]:
-    """Writes entries in one record and the term and vote in the next. A power failure may keep only the first."""
+    """Writes new log entries to disk before the term and vote, instead of together with them.
+
+    After a power failure in between, the log can have entries of a higher term than the node's stored term.
+    """
     entries = [structs.replace(persist, hard_state=stored_term_and_vote) for persist in batch if persist.first]
     states = [Persist(persist.number, persist.hard_state) for persist in batch]
     if not entries:

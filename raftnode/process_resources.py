@@ -12,7 +12,8 @@ from .metrics import MetricSample
 START_TIME_SECONDS = time.time()
 MAX_CONNECTIONS = 4096
 MIN_CONNECTIONS = 16
-# File descriptors that clients may not use up. They are kept for log files and peer connections, with a margin.
+# This many file descriptors are reserved for log files and peer connections, so that client connections cannot take
+# them all. The number is generous.
 RESERVED_FILES = 400
 
 

@@ -11,7 +11,8 @@ from .messages import Read
 
 PROBE_INTERVAL_SECONDS = 1.0  # the delay before the next probe after a successful read
 RETRY_INTERVAL_SECONDS = 0.1  # the delay before the next probe after a failed read
-# The probe reads the empty key. Clients cannot write that key, so a successful probe always gets a 404.
+# The probe is a linearizable read of the key "". Clients cannot write that key, so "404 Not Found" is the response that
+# shows that the read worked.
 PROBE_REQUEST = Asked("pulse", Read(""), None, "")
 
 
@@ -29,7 +30,10 @@ class ReadinessProbe:
         return PROBE_REQUEST
 
     def send_response(self, response: HttpAnswer) -> None:
-        """Receives the result of a probe from the server, and schedules the next probe."""
+        """Records whether the test read succeeded, and schedules the next one.
+
+        The server treats the probe like a client connection, so it delivers the read's response by calling this method.
+        """
         delay_seconds = RETRY_INTERVAL_SECONDS
         if response.status == 404:
             self.confirmed_at_ns = time.monotonic_ns()

@@ -83,7 +83,10 @@ def accept_read_requests(core: Core, requests: list[Request], now: int) -> None:
 
 
 def on_read_index(core: Core, message: ReadIndex, now: int) -> None:
-    """Handles a follower's request for a read index. The caller has already adopted a higher term."""
+    """Handles a follower that wants to serve a read, and asks the leader how far it must first apply the log.
+
+    If the message has a higher term than this node, the caller must already have made this node a follower.
+    """
     if core.role != LEADER or message.term != core.term:
         _reject_read_index(core, message.follower, message.ticket)
         return
@@ -200,7 +203,10 @@ def drop_cancelled_requests(core: Core, tokens: tuple[int, ...]) -> None:
 
 
 def on_step_down(core: Core) -> None:
-    """Fails the reads that this node can no longer confirm. That is safe, because a read has no side effects."""
+    """Fails the pending reads of a leader that steps down, because it can no longer prove that its data is current.
+
+    Unlike a write, a read has no effect, so it can safely be reported as failed.
+    """
     for read in core.read_waits:
         if read.follower:
             _reject_read_index(core, read.follower, read.ticket)

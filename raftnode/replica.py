@@ -75,30 +75,39 @@ class FollowerProgress:
     next: int = 1  # The index of the next entry to send. Invariant: next > match.
     # True while the leader searches for the point where the logs match, one message at a time (thesis 10.2.1).
     probing: bool = True
-    # True while `probing` if the leader awaits the reply to its one message. Only that reply may change `next`.
+    # While `probing`, the leader sends one AppendEntries at a time. This is True while it waits for the reply. Delayed
+    # replies to older messages must not change `next` meanwhile.
     probe_sent: bool = False
     in_flight: deque[int] = field(default_factory=deque)  # The last log index of each unacknowledged AppendEntries.
     commit_sent: int = 0
     round_sent: int = 0
     round_acked: int = 0  # The latest heartbeat round that the follower has acknowledged in this term.
-    no_vote_period_ns: int = 0  # How long the follower has promised not to vote. The leader's lease depends on it.
+    # How long the follower refuses to vote after each heartbeat. The leader's lease must not outlast the promises of a
+    # majority, or a new leader could be elected during the lease.
+    no_vote_period_ns: int = 0
     contact_at: int = 0  # The time of the follower's last reply, in nanoseconds.
     incarnation: int = 0  # The id of the follower's data directory, or 0 if it has not reported one.
 
     # The snapshot that is being sent, because the entries that the follower needs have been compacted.
     snapshot: Snapshot | None = None
-    offset: int = 0  # The number of the snapshot part that the follower needs next, or the part count if unknown.
-    # The number of the next snapshot part to send. The parts from `offset` up to this one are in flight.
-    # `next_part` is the part count plus 1 while the leader waits to hear which part the follower needs.
+    # Snapshots are sent in numbered parts, and this is the part that the follower needs next. Until the follower has
+    # said which that is, the field holds the total number of parts.
+    offset: int = 0
+    # The next snapshot part to send. The parts from `offset` up to this one were sent but are not acknowledged. The
+    # value "number of parts + 1" means that the leader has asked which part is needed, and awaits the reply.
     next_part: int = 0
-    # If the follower acknowledges this heartbeat round, the snapshot parts that it still lacks must be resent.
+    # The number of the first heartbeat after the latest snapshot parts were sent. If the follower replies to that
+    # heartbeat but has not acknowledged the parts, they count as lost and are sent again.
     part_round: int = 0
-    # If not 0, compaction keeps the entries after this index, because the follower needs them.
+    # A follower that is receiving a snapshot will next need the entries after it. This is the snapshot's last index,
+    # and the leader does not discard later entries. It is 0 if no entries are kept for this follower.
     retain_log_from: int = 0
 
-    # The heartbeat round in which the leader rechecks a follower that seems to have lost entries, or 0.
+    # If the follower rejects an entry that it had acknowledged, it may have lost data, so the leader asks again. This
+    # is the heartbeat number of that second request, or 0 if there is none.
     recheck_round: int = 0
-    # While the follower lacks entries that it once acknowledged, the last index that it acknowledged; otherwise 0.
+    # Normally 0. If the follower has lost entries that it had acknowledged, this is the last index that it had
+    # acknowledged. It returns to 0 when the follower has those entries again.
     lost_index: int = 0
 
 
@@ -135,7 +144,8 @@ class LeadershipTransfer:
 class CatchUp:
     """Tracks the rounds of replication in which a future voter catches up (thesis 4.2.1). Times are nanoseconds."""
 
-    end_index: int  # The current catch-up round ends when the node has the log up to this index.
+    # The leader's last log index when the current round began. The round ends when the new node has reached it.
+    end_index: int
     round_started_at: int
     contact_at: int
     completed_rounds: int = 0
@@ -175,7 +185,9 @@ class Core:
     # Returns a random election timeout for a (term, attempt). The core has no other source of randomness.
     draw_timeout: Callable[[int, int], int]
     incarnation: int = 0  # Identifies this node's data directory, or 0 if the node reports none.
-    no_vote_period_ns: int = 0  # How long this node promises not to vote after hearing from a leader, or 0.
+    # After hearing from a leader, this node refuses to vote for this long, so that the leader can safely serve reads
+    # under a lease. It is 0 if leases are disabled.
+    no_vote_period_ns: int = 0
 
     # The cluster configurations that are still needed, oldest first. The membership fields below derive from them.
     configurations: list[IndexedConfiguration] = field(default_factory=lambda: [(0, Configuration())])
@@ -184,11 +196,14 @@ class Core:
     voter_sets: VoterSets = ()  # A quorum needs a majority of each of these sets.
     voters: tuple[str, ...] = ()  # The union of `voter_sets`.
     peers: tuple[str, ...] = ()  # All other nodes in the last committed configuration and in later ones.
-    # Maps each node id to the id of its data directory. Also holds the cluster id and the session limit.
+    # Maps each node's name to the id of its data directory, which reveals a node that has lost its disk. Two special
+    # keys hold the cluster id and the maximum number of sessions (`SETTINGS` in `configuration.py`).
     known: dict[str, int] = field(default_factory=dict)
-    # True if the leader must check for data directory ids or cluster settings that are not in the log yet.
+    # The leader writes the id of each voter's data directory, and the cluster-wide settings, to the log. This is True
+    # if some of them may still be missing there.
     has_unrecorded_ids: bool = False
-    # Maps each ignored peer to the data directory id that it sent, so that the warning is logged only once.
+    # The peers whose messages are ignored, because they lost their disk or belong to another cluster. Each maps to the
+    # id of its data directory, so that the warning is not repeated for the same directory.
     ignored_peers: dict[str, int] = field(default_factory=dict)
 
     # Persistent state (figure 2), which `Persist` effects write to disk.
@@ -202,20 +217,26 @@ class Core:
     commit: int = 0  # Invariant: never decreases.
     applied: int = 0  # Invariant: never decreases, and never exceeds `commit`.
     state: State = field(default_factory=State)  # The result of applying the entries 1..applied.
-    # True if entries remain to be applied or reads to be served, so `step` must be called again at once.
+    # One call of `step` does a limited amount of work. This is True if it left entries to apply or reads to serve, so
+    # that it must be called again at once.
     behind: bool = False
     started: bool = False
     # The time at which the server must call `step` again, even without input. 0 means immediately.
     deadline: int = 0
-    election_attempt: int = 0  # The number of election timeouts drawn since this node started.
+    # How many random election timeouts this node has picked since it started. It is an input to the next pick, so that
+    # timeouts differ even within one term.
+    election_attempt: int = 0
     election_timeout_ns: int = 0
     election_at: int = 0
     heard_at: int = -NEVER  # When this node last heard from a leader of this term.
-    # How long the node must refuse to vote after it starts, because a leader may still hold a lease.
+    # How long the node refuses to vote after it starts. Just before a restart, it may have promised a leader not to
+    # vote, and that leader's lease relies on the promise.
     startup_no_vote_period_ns: int = 0
     bound_until: int = -NEVER  # After a restart, the node neither votes nor campaigns until this time.
     round: int = 0  # Numbers a candidate's election attempts and a leader's heartbeats. It never decreases.
-    votes: dict[str, int] = field(default_factory=dict)  # How often each voter granted its vote in this election.
+    # The voters that have granted their vote in this election, each with the number of its replies. A correct node
+    # counts a voter once; the numbers exist for a deliberate bug that counts duplicated replies.
+    votes: dict[str, int] = field(default_factory=dict)
 
     # Disk writes are numbered from 1. `issued` is the last one requested, and `persisted` the last one completed.
     issued: int = 0
@@ -225,10 +246,13 @@ class Core:
     # The disk writes that are not durable yet, as (write number, last log index, time of the request).
     unsynced: deque[tuple[int, int, int]] = field(default_factory=deque)
     durable: int = 0  # The local log is durable up to this index. Invariant: durable <= log.last_index.
-    # The number of the disk write with a new term or vote that has yet to be reported in the event log, or 0.
+    # A new term or vote is reported in the event log only once it is on disk. This is the number of the disk write that
+    # the report waits for, or 0 if no report is waiting.
     hard_state_persist: int = 0
-    durable_event_at: int = 0  # When the node must next report its durable state in the event log.
-    candidacy_persist: int = 0  # The number of the disk write that stores this node's vote for itself.
+    # The node periodically logs which term, vote and entries it has on disk. This is the time of the next report.
+    durable_event_at: int = 0
+    # Disk writes are numbered. This is the one that stores the term and vote of this node's own candidacy.
+    candidacy_persist: int = 0
     log_was_reset: bool = False  # The current step has discarded the whole log in favor of a snapshot.
     compacted_to: int = 0  # The log files may drop the entries up to this index, because a snapshot covers them.
 
@@ -254,20 +278,23 @@ class Core:
     # The heartbeat rounds that no quorum has acknowledged yet, as (round, time sent). Used only for leases.
     unacked_rounds: deque[tuple[int, int]] = field(default_factory=deque)
     lease_end: int = -NEVER  # Until this time, the leader may serve reads without contacting a quorum.
-    told_to_stand: bool = False  # True once this leader has sent TimeoutNow. Its lease is then no longer valid.
+    # True once this leader has told a follower to start an election (TimeoutNow). A new leader may then exist at any
+    # moment, so this one must stop serving reads under its lease.
+    told_to_stand: bool = False
     # The leadership transfer in progress. It stays set after the leader steps down, until the next leader is known.
     handover: LeadershipTransfer | None = None
     changing: MembershipChange | None = None
 
-    # Client requests keep waiting for their log entries even if this node is no longer the leader.
-    # This maps a log index to the (request id, term) of each request that waits for the entry there.
+    # The client writes that wait for their entry to be applied: log index -> [(request id, term of the entry)]. They
+    # keep waiting if this node loses its leadership, because the next leader may still commit the entries.
     waiters: dict[int, list[tuple[int, int]]] = field(default_factory=dict)
     # This maps each request id to the log index that the request waits for.
     waiting_at: dict[int, int] = field(default_factory=dict)
     # The reads for which this follower has sent ReadIndex to the leader: ReadIndex id -> [(request id, query)].
     tickets: dict[int, list[tuple[int, Query]]] = field(default_factory=dict)
     last_ticket: int = 0
-    # The confirmed reads that wait until their index is applied, as (index, request id, query).
+    # Reads for which the leadership check is done, and which now only wait until the log is applied up to their index.
+    # Each is (index, request id, query).
     ready_reads: list[tuple[int, int, Query]] = field(default_factory=list)
 
     # Problems that need an operator; see `operator_warnings.py`.
@@ -276,7 +303,8 @@ class Core:
 
     # The output (messages, replies and event lines) that handling the current event has produced so far.
     effects: list[Effect] = field(default_factory=list)
-    appended_from: int = 0  # The first log index appended while handling the current event, or 0.
+    # The index of the first entry that the current call of `step` has appended, or 0 if it has appended none.
+    appended_from: int = 0
     last_logged_commit: int = 0  # The commit index in the last "committed" event that was logged.
 
 
@@ -315,7 +343,7 @@ def emit_durable_state_event(core: Core, now: int) -> None:
     This event is logged periodically, and after every new term or vote.
     """
     if core.hard_state_persist > core.persisted:
-        return  # The current term or vote is not durable yet.
+        return  # Wait until the current term and vote are on disk, or the event would report them too early.
     core.hard_state_persist = 0
     core.durable_event_at = now + DURABLE_EVENT_INTERVAL_NS
     last = min(core.durable, core.log.last_index)
@@ -370,7 +398,10 @@ def replace_log_with_snapshot(core: Core, last: Base) -> None:
 
 
 def _truncate_unsynced(core: Core, first: int) -> None:
-    """Adjusts pending disk writes after a log truncation, so that they do not mark the removed indexes as durable."""
+    """Keeps unfinished disk writes from marking log indexes as durable whose entries were just truncated.
+
+    New entries may take those indexes, and the unfinished writes contain only the old ones.
+    """
     clamp = core.rules.durable_index_after_truncation
     core.unsynced = deque((number, clamp(last, first), issued_at) for number, last, issued_at in core.unsynced)
 
@@ -443,9 +474,10 @@ def emit_configuration_event(core: Core) -> None:
 
 
 def append_disk_write_and_log_events(core: Core, now: int) -> None:
-    """Completes the effects of one step: adds the disk write at the front, and the event log lines at the end.
+    """Finishes the list of actions that the Raft core returns to the server after handling an event.
 
-    Those lines report which entries were appended and committed.
+    If persistent state has changed, a disk write goes at the front of the list. If entries were appended or committed,
+    lines for the event log go at the end.
     """
     log = core.log
     effects = core.effects

@@ -82,9 +82,10 @@ def propose_command(core: Core, request: Request, command: Command) -> None:
 
 
 def _find_cached_answer(core: Core, identity: Identity | None) -> Answer | None:
-    """Returns None on a correct node, which detects retried requests only when it applies them.
+    """Looks up the stored result of a retried request before the request is added to the log.
 
-    This hook lets a planted bug look up a retry's cached result too early, before the request is in the log.
+    On a correct node the result is always None, because retries are detected only when they are applied. The lookup
+    exists so that a deliberately buggy node can detect them here, which is too early.
     """
     if identity is None:
         return None
@@ -147,9 +148,10 @@ def on_append_entries(core: Core, message: AppendEntries) -> None:
 
 
 def _skip_compacted_entries(core: Core, message: AppendEntries) -> None:
-    """Handles a message that starts inside this node's snapshot.
+    """Handles an AppendEntries whose first entries this node has already replaced with a snapshot.
 
-    The entries in the snapshot are committed, so they equal the leader's. Only the rest of the message matters.
+    Those entries cannot be compared with the local log. They need not be: a snapshot holds only committed entries,
+    which are the same on every node. So they are skipped, and the rest of the message is handled as usual.
     """
     log = core.log
     skipped = log.base - message.prev_index
@@ -193,7 +195,8 @@ def _acknowledge_entries(core: Core, message: AppendEntries, match: int) -> None
                 core.effects.pop()
                 match = max(match, previous.match)
                 round_ = max(round_, previous.round)
-    # Reply with the term of the request, so that the acknowledgement counts only for the leader that sent it.
+    # Reply with the request's term instead of this node's own. A leader of a later term then cannot mistake the reply
+    # for an acknowledgement of its own entries.
     response = AppendReply(message.term, core.id, True, match, 0, 0, round_, core.incarnation, core.no_vote_period_ns)
     persist = core.rules.required_persist(ACKNOWLEDGEMENT, core.issued, core.dirty)
     core.effects.append(Send(message.leader, response, persist))
@@ -229,7 +232,8 @@ def on_append_reply(core: Core, now: int, message: AppendReply) -> None:
         progress.round_acked = message.round
         progress.no_vote_period_ns = message.patience
         if progress.snapshot is not None and message.round >= progress.part_round:
-            # The follower has replied to a later heartbeat, so resend the snapshot parts that it still lacks.
+            # The follower has replied to a heartbeat that was sent after the latest snapshot parts. Any parts that it
+            # has not acknowledged were probably lost, so send them again.
             progress.next_part = progress.offset
             core.needs_broadcast = True
     if not message.success:
@@ -250,14 +254,18 @@ def on_append_reply(core: Core, now: int, message: AppendReply) -> None:
             progress.snapshot = None  # Stop sending the snapshot, because the log has all that the follower needs.
         while progress.in_flight and progress.in_flight[0] <= match:
             progress.in_flight.popleft()
-        if match > core.commit:  # Further copies of committed entries cannot advance the commit index.
+        # Recompute the commit index only if the follower has acknowledged an entry that is not committed yet.
+        if match > core.commit:
             core.match_changed = True
     if progress.next <= core.log.last_index:
         core.needs_broadcast = True
 
 
 def _on_new_incarnation(core: Core, progress: FollowerProgress, message: AppendReply) -> FollowerProgress:
-    """Records a follower's data directory id. If the id has changed, the disk is new, so its progress is reset."""
+    """Records the id of the data directory that a follower reports.
+
+    If the follower reported another id before, it has lost its disk. The leader then forgets what it acknowledged.
+    """
     if progress.incarnation:
         progress = core.progress[message.follower] = FollowerProgress(next=progress.next)
     progress.incarnation = message.incarnation
@@ -269,15 +277,16 @@ def _on_rejection(core: Core, progress: FollowerProgress, message: AppendReply) 
     """Moves the follower's next index back, unless the rejection is stale."""
     rejected = message.match
     if not message.hint_index:
-        return  # The rejection was caused by a stale term, not by a log mismatch.
+        return  # The follower rejected an old message for its outdated term. That says nothing about its log.
     if rejected and rejected == progress.match:
         _check_for_lost_entries(core, progress, message)
         return
     is_for_earlier_probe = progress.probing and rejected != progress.next - 1
     if rejected <= progress.match or is_for_earlier_probe:
         return
-    # Retry after the leader's last entry of the conflicting term, if that entry precedes the rejected index.
-    # If there is no such entry, retry from the index that the follower suggested.
+    # The follower's entry at the rejected index has the term `hint_term`. If the leader has earlier entries of that
+    # term, both logs match up to the last of them, so continue after it. Otherwise continue at the index that the
+    # follower suggested.
     hint = message.hint_index
     if message.hint_term:
         last_shared = core.log.last_of_term(message.hint_term)
@@ -287,9 +296,10 @@ def _on_rejection(core: Core, progress: FollowerProgress, message: AppendReply) 
 
 
 def _check_for_lost_entries(core: Core, progress: FollowerProgress, message: AppendReply) -> None:
-    """Checks whether a follower has lost data, after it rejected an entry that it had acknowledged before.
+    """Finds out whether a follower has lost data, when it rejects an entry that it had acknowledged before.
 
-    The rejection may just be an old, delayed message, so the leader asks again. A second rejection proves the loss.
+    The rejection could also be a delayed message from before the acknowledgement. So the leader sends a new request. If
+    the follower rejects that one too, the entry is really gone.
     """
     if not progress.recheck_round:
         core.round += 1
@@ -383,7 +393,9 @@ def replicate_to_followers(core: Core, now: int) -> None:
         core.heartbeat_at = now + limits.heartbeat
         snapshots.abort_stalled_snapshot_transfers(core, now)
         if snapshots.is_sending_snapshot(core):
-            core.round += 1  # The reply to a new heartbeat round shows which snapshot parts were lost.
+            # Give this heartbeat a new number. When a follower replies to it, the leader knows that the snapshot parts
+            # sent earlier have either arrived or been lost.
+            core.round += 1
     elif not core.needs_broadcast:
         return
     if limits.lease_drift and limits.sticky:
@@ -419,7 +431,8 @@ def replicate_to_followers(core: Core, now: int) -> None:
                 break
             if progress.lost_index:
                 message = msgspec.structs.replace(message, lost=progress.lost_index)
-            # Wait only until the leader's term is durable. The entries may be sent before the leader has stored them.
+            # The message waits only for the disk write that stored this leader's term. It does not wait for the entries
+            # to reach the leader's disk, so the leader and its followers write them in parallel.
             core.effects.append(Send(peer, message, core.candidacy_persist))
             progress.commit_sent = core.commit
             if message.round:
@@ -427,9 +440,13 @@ def replicate_to_followers(core: Core, now: int) -> None:
 
 
 def _record_round_time(core: Core, now: int, *, is_heartbeat: bool) -> None:
-    """Records when a round of heartbeats is first sent. If a quorum acknowledges it, the lease starts at that time."""
+    """Remembers when the heartbeats with the current number were first sent.
+
+    If a quorum acknowledges them, the leader gets a lease for serving reads, which is measured from that time.
+    """
     if is_heartbeat:
-        core.round += 1  # Number each heartbeat separately, so that each one can extend the lease.
+        # A lease is extended only when a new heartbeat number is acknowledged, so give every heartbeat its own.
+        core.round += 1
     if not core.unacked_rounds or core.unacked_rounds[-1][0] != core.round:
         if len(core.unacked_rounds) == MAX_UNACKED_ROUNDS:
             core.unacked_rounds.popleft()

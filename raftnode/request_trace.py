@@ -1,8 +1,11 @@
-"""Records the steps of one request at one node, for a client that sends `trace=true`.
+"""Records how a node processes one request, step by step, for a client that sends `trace=true`.
 
-The core has no tracing code. While a traced request is open, the server passes each event, its effects and the core's
-new state to `record_core_step_in_traces`, so tracing costs nothing at other times. All times come from the clock of the
-responding node: a follower's step has the time at which its acknowledgement arrived. This module only observes.
+The steps are inferred from outside the Raft core, which has no tracing code. While a traced request is pending, the
+server passes every input and output of the core, and its new state, to `record_core_step_in_traces`. This module only
+observes, and costs nothing while no request is traced.
+
+All times come from the clock of the responding node. For example, "a follower stored the entry" gets the time at which
+the follower's acknowledgement arrived.
 """
 
 from __future__ import annotations
@@ -62,7 +65,7 @@ class RequestTrace:
             self.steps.append(step)
 
     def add_once(self, step: Step) -> None:
-        """Adds a step unless the trace already has one of this kind for the same receiver or node."""
+        """Adds a step to the trace unless it is a repeat. For example, "sent to n2" is recorded only once."""
         key = (step.step, step.to or step.node)
         if key not in self.recorded:
             self.recorded[key] = None
@@ -192,7 +195,10 @@ def _trace_read(trace: RequestTrace, core: Core, event: Event, effects: Sequence
 
 
 def _locate_read(trace: RequestTrace, core: Core, elapsed_ns: int) -> None:
-    """Records in the trace whether the read waits for a heartbeat round (leader) or a ReadIndexReply (follower)."""
+    """Finds the traced read among the pending reads, and notes in the trace what it is waiting for.
+
+    On a leader, it waits for replies to heartbeats. On a follower, it waits for the leader's ReadIndexReply.
+    """
     token = trace.request.token
     for read in core.read_waits:
         if read.token == token:

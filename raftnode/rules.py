@@ -27,11 +27,12 @@ MILLION = 1_000_000
 LEASE_MARGIN_DIVISOR = 20
 """A lease is shortened by one twentieth of the election timeout, because the driver reads its clock with a delay."""
 
-# The kinds of outgoing messages. A planted bug can make one kind skip the wait for the disk.
+# The kinds of messages that a node sends. On a correct node, all kinds wait until earlier state changes are on disk.
+# They are distinguished only so that a deliberate bug can send one kind too early.
 VOTE = "vote"
 ACKNOWLEDGEMENT = "acknowledgement"
 REFUSAL = "refusal"
-QUESTION = "question"  # The message kind of RequestVote and ReadIndex.
+QUESTION = "question"  # a request for a vote or for a read index
 
 # --- quorums and membership -------------------------------------------------------------------------------------------
 
@@ -86,18 +87,20 @@ def membership_change_error(commit: int, first_of_term: int, configured_at: int,
 
 
 def is_caught_up(round_started_at: int, now: int, election_min: int) -> bool:
-    """Checks whether a new voter finished a round of replication within an election timeout (thesis 4.2.1).
+    """Checks whether a joining node is close enough to the end of the leader's log to become a voter (thesis 4.2.1).
 
-    After such a short round the node lacks so few entries that it can start to vote.
+    In each round, the node fetches the entries that it lacked when the round began. If that took less than an election
+    timeout, only a few entries can have been added meanwhile, so the node is close enough.
     """
     return now - round_started_at < election_min
 
 
 def may_campaign(node_id: str, configurations: Sequence[IndexedConfiguration], commit: int) -> bool:
-    """Checks whether the node is a voter in the last committed configuration or in a later one.
+    """Checks whether the node may start an election.
 
-    A departing node may be needed until its removal is committed (thesis 4.2.2). A removed node, a learner or a node
-    that waits to join would only disrupt the cluster.
+    It must be a voter in the last committed configuration or in a later one. So a node that is being removed may run
+    until its removal is committed, because it might be the only one that can win (thesis 4.2.2). A removed node, a
+    learner or a node that has not joined yet would only disrupt the cluster.
     """
     last_committed = max((position for position, (index, _) in enumerate(configurations) if index <= commit), default=0)
     return any(
@@ -123,12 +126,13 @@ def is_same_incarnation(recorded_id: int, reported_id: int) -> bool:
 def may_follow_leader(recorded_id: int, reported_id: int, local_cluster_id: int, leader_cluster_id: int) -> bool:
     """Checks whether to follow a leader, which might have lost its disk or belong to another cluster.
 
-    `reported_id` is the data directory id that the leader sent. `recorded_id` is the id that this node has on record
-    for it. 0 means unknown.
+    Every data directory has a unique id, so a node that loses its disk gets a new one. `reported_id` is the id that the
+    leader sent, and `recorded_id` is the one that this node has on record for it. 0 means unknown.
 
-    - The ids match, or the leader runs an old release (9a751d1) and sent none: follow it.
-    - The ids differ: the leader has lost its disk, and its voters may have too (figure 2). Follow it only if both
-      cluster ids are known and equal. It was then added again by an entry that this node lacks.
+    - The ids match, or the leader runs an old release (9a751d1) that sends none: follow it.
+    - The ids differ: the leader has lost its disk. If its voters have too, it may lack committed entries (figure 2).
+      Follow it only if it still has this cluster's id. That shows that it was properly added to the cluster again, by a
+      log entry that this node has not received yet.
     - No id is on record: follow it as a new member, unless it certainly leads another cluster.
     """
     if reported_id in {0, recorded_id}:
@@ -193,9 +197,10 @@ def may_remain_leader(last_contact: int, now: int, limit: int) -> bool:
 
 
 def last_contact(quorum_replied_at: int, disk_replied_at: int) -> int:
-    """Returns the earlier of two times: the last reply from a quorum, and the last reply from the leader's disk.
+    """Returns the last time at which the leader was known to be able to commit entries.
 
-    A leader needs both to commit entries (thesis 6.2; hashicorp/raft#503).
+    It needs both a quorum and its own disk for that, so this is the earlier of their last responses (thesis 6.2;
+    hashicorp/raft#503).
     """
     return min(quorum_replied_at, disk_replied_at)
 
@@ -203,7 +208,8 @@ def last_contact(quorum_replied_at: int, disk_replied_at: int) -> int:
 def may_send_timeout_now(match: int, last_index: int) -> bool:
     """Allows a leadership transfer only to a follower that has the leader's whole log (thesis 3.10).
 
-    Any other follower would lose the election or keep its voters waiting.
+    Nodes with a longer log would deny their votes to any other follower, so its election could fail and leave the
+    cluster without a leader for a while.
     """
     return match == last_index
 
@@ -278,12 +284,19 @@ def entries_after_conflict(entries: tuple[Entry, ...], _tail: tuple[Entry, ...])
 
 
 def acknowledged_index(prev_index: int, entries: int, _last_index: int) -> int:
-    """Acknowledges only the entries that the message covers, never later ones in the follower's log (section 5.3)."""
+    """Returns the index that a follower acknowledges: that of the last entry in the leader's message (section 5.3).
+
+    The follower's log may be longer, but its later entries have not been compared with the leader's.
+    """
     return prev_index + entries
 
 
 def follower_commit(leader_commit: int, verified_index: int, last_index: int) -> int:
-    """Limits a follower's commit index to the last *new* entry of the message (figure 2, AppendEntries, receiver 5)."""
+    """Returns a follower's new commit index: the leader's, but at most the last index in the leader's message.
+
+    Later entries in the follower's log may differ from the leader's, so they must not be committed (figure 2,
+    AppendEntries, receiver 5).
+    """
     # Compute the minimum by hand: this runs for every AppendEntries, and `min` is much slower.
     commit = leader_commit
     if verified_index < commit:
@@ -304,7 +317,11 @@ def conflict_hint(local_term: int | None, first_of_term: int, last_index: int) -
 
 
 def next_index_after_rejection(match: int, rejected: int, hint: int) -> int:
-    """Returns the next index to send after a rejection. It follows the follower's hint, but stays above `match`."""
+    """Returns the log index from which the leader retries after a follower has rejected AppendEntries.
+
+    `hint` is the index that the follower suggests. The result is always above `match`, because the follower has already
+    acknowledged the entries up to there.
+    """
     return max(match + 1, min(hint, rejected))
 
 
@@ -319,9 +336,10 @@ def leader_match_index(durable: int, _last_index: int) -> int:
 
 
 def quorum_index(quorum: Quorum, voter_sets: VoterSets, matches: Mapping[str, int], _leader: str) -> int:
-    """Returns the highest index that a quorum has stored (section 5.3).
+    """Returns the highest log index that a quorum has stored (section 5.3).
 
-    The leader counts once, and only in a voter set that contains it (thesis 4.2.2).
+    The leader's copy counts like that of any other voter. So a leader that is being removed does not count towards the
+    majority of the new configuration (thesis 4.2.2).
     """
     return quorum_value(quorum, voter_sets, matches)
 
@@ -386,7 +404,10 @@ def applied_index_after_restore(last_included: int) -> int:
 
 
 def admit(command: Command, _get_value: Callable[[str], Value]) -> Command | Answer:
-    """Returns a client's command unchanged. This hook lets a planted bug evaluate a command before it is logged."""
+    """Returns a client's command unchanged, just before the leader adds it to the log.
+
+    The function exists so that a deliberate bug can replace it, for example to check a compare-and-set too early.
+    """
     return command
 
 
@@ -409,10 +430,11 @@ def same_entry(waiter_term: int, entry_term: int) -> bool:
 
 
 def read_index(commit_index: int, first_index_of_term: int) -> int:
-    """Returns the log index that a linearizable read must wait for (thesis 6.4, steps 1 and 2).
+    """Returns how far the log must be applied before a linearizable read is served (thesis 6.4, steps 1 and 2).
 
-    The index covers every write that completed before the read arrived. A new leader may not know yet which entries
-    earlier leaders have committed, but all of them precede the first entry of its term.
+    The read must see all writes that completed before it arrived, so this is normally the commit index. But a new
+    leader's commit index may be outdated. The read therefore also waits for the first entry of the leader's term, which
+    comes after everything that earlier leaders committed.
     """
     return max(commit_index, first_index_of_term)
 
@@ -423,9 +445,10 @@ def lease_start(sent_at: int, _acknowledged_at: int) -> int:
 
 
 def patience(min_election_timeout: int, withholds_votes: bool, max_clock_drift: int) -> int:
-    """Returns how long a voter promises to withhold its vote after it has heard from a leader.
+    """Returns how long a node promises its leader not to vote after each heartbeat. Leader leases rely on that.
 
-    Only a node with leases enabled keeps this promise across a restart, so other nodes promise nothing.
+    The promise must hold even if the node restarts. Only nodes with leases enabled wait before voting after a restart,
+    so all other nodes return 0.
     """
     if withholds_votes and max_clock_drift:
         return min_election_timeout
@@ -433,9 +456,10 @@ def patience(min_election_timeout: int, withholds_votes: bool, max_clock_drift: 
 
 
 def voter_no_vote_period(reported: int, _leader_period: int) -> int:
-    """Returns how long a voter has promised not to vote after a heartbeat.
+    """Returns how long the leader may assume that a follower will not vote after a heartbeat.
 
-    The leader must use the voter's value, because the voter may have a shorter election timeout (thesis 6.4.1).
+    This is the period that the follower reported. The leader's own period would be unsafe, because the follower may be
+    configured with a shorter election timeout (thesis 6.4.1).
     """
     return reported
 
@@ -466,7 +490,7 @@ def no_vote_period_after_restart(promised: int) -> int:
 
 
 def is_read_confirmed(quorum: Quorum, voter_sets: VoterSets, rounds: Mapping[str, int], required_round: int) -> bool:
-    """Checks that a quorum has acknowledged a round that was sent after the read arrived (thesis 6.4, step 3).
+    """Checks that a quorum has acknowledged heartbeats that were sent after the read arrived (thesis 6.4, step 3).
 
     This proves that there was no newer leader when the read arrived.
     """

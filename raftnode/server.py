@@ -106,7 +106,8 @@ DRAIN_TIMEOUT_SECONDS = 0.2
 DRAIN_POLL_SECONDS = 0.002
 DISK_STOP_TIMEOUT_SECONDS = 2.0  # A stopping node waits this long for the log thread to write its queue.
 DISK_ERROR_REPORT_SECONDS = 1.0  # after a disk failure, the node stays up this long only to report its status
-# Timers are set this much later, because the event loop rounds to milliseconds and could fire them early.
+# This delay is added to every timer. The event loop rounds times to milliseconds, so a timer could otherwise fire just
+# before its deadline.
 TIMER_SLACK_SECONDS = 0.0005
 PEER_BACKLOG = 128
 
@@ -172,17 +173,19 @@ class RunningNode:
 
     # Work in progress. A "token" is the numeric id of a client request.
     persists: list[Persist] = field(default_factory=list)  # the disk writes that the current batch has requested
-    # The number of the last completed disk write that the Raft core knows about. It never exceeds `durable`.
+    # Disk writes are numbered. This is the last one whose completion was passed on to the Raft core. It lags behind
+    # `durable` until the next batch of input is processed.
     persisted: int = 0
-    # Outgoing messages and replies, keyed by the number of the unfinished disk write that they wait for.
+    # Messages and client replies that may be sent only after a disk write finishes, keyed by that write's number.
     deferred: dict[int, list[Send | Reply]] = field(default_factory=dict)
     # This maps the id of each request to the connection that waits for the response.
     waiting_clients: dict[int, ClientConnection | ReadinessProbe] = field(default_factory=dict)
     traces: dict[int, RequestTrace] = field(default_factory=dict)  # the traces of open requests, by request token
-    # The (deadline in ns, request id) of each request, earliest first.
+    # When each client request times out, as (deadline in nanoseconds, request id), earliest first.
     timeouts: deque[tuple[int, int]] = field(default_factory=deque)
     last_token: int = 0
-    shutdown_transfer_token: int | None = None  # the leadership transfer that a graceful shutdown waits for
+    # A leader hands over its leadership before it shuts down. This is the request id of that transfer, if it has begun.
+    shutdown_transfer_token: int | None = None
     is_batch_scheduled: bool = False
     timer: asyncio.TimerHandle | None = None
     timer_deadline_ns: int = 0
@@ -275,7 +278,8 @@ def process_input_batch(node: RunningNode) -> None:
             step_core(node, event, now_ns)
         if now_ns >= node.core.deadline:
             step_core(node, Ticked(), now_ns)
-        # Write the event log before any disk write or message, so that it is complete even if the node is killed.
+        # Write the event log before any disk write or message goes out. Then, whenever the node is killed, the event
+        # log already describes everything that the node has stored or sent.
         node.events.write()
         for persist in node.persists:
             node.log_writer.put(persist)
@@ -389,7 +393,8 @@ def send_message_or_reply(node: RunningNode, effect: Send | Reply) -> None:
                 stop_node(node, EXIT_DISK, str(error))
                 return
             if message_with_data is None:
-                return  # Drop the message, because a newer snapshot has replaced the one being sent.
+                # This message was to carry part of a snapshot that a newer one has replaced on disk, so drop it.
+                return
             message = message_with_data
         node.peers.send(effect.to, message)
     else:
@@ -422,9 +427,10 @@ def attach_trace_to_response(node: RunningNode, token: int, response: HttpAnswer
 
 
 def set_wakeup_timer(node: RunningNode, now_ns: int) -> None:
-    """Schedules a wakeup for the next Raft timeout or client request timeout, whichever comes first.
+    """Sets a timer for the next Raft timeout or client request timeout, whichever comes first.
 
-    An earlier wakeup that is already scheduled is kept. It calls this function again.
+    If the timer is already set for an earlier time, it is left alone. No timeout is missed that way, because this
+    function runs again after the timer fires.
     """
     deadline_ns = node.core.deadline
     if node.timeouts and node.timeouts[0][0] < deadline_ns:

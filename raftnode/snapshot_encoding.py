@@ -23,7 +23,8 @@ from .sorted_store import SortedStore
 DATA, SESSIONS, MORE, LAST = range(4)
 MAX_PART_BYTES = 1024 * 1024
 """The largest content of a part. It is far below the frame limit, and small enough for one step of the core."""
-_PART_HEADER_BYTES = 7  # the MessagePack header of a two-element array, the kind, and a map32 header
+# The MessagePack overhead of one snapshot part, [kind, {...}]: 1 byte for the array, 1 for the kind, 5 for the map.
+_PART_HEADER_BYTES = 7
 
 _encoder = msgspec.msgpack.Encoder(enc_hook=list)
 _data_decoder: msgspec.msgpack.Decoder[tuple[int, dict[str, Any]]] = msgspec.msgpack.Decoder(tuple[int, dict[str, Any]])
@@ -132,7 +133,9 @@ def decode_snapshot_parts(parts: Iterable[bytes | memoryview]) -> tuple[SortedSt
                 sessions.update(_sessions_decoder.decode(part)[1])
             else:
                 pairs = _data_decoder.decode(part)[1]
-                if len(part) > MAX_PART_BYTES:  # only appends can make a value this large
+                # No single request can write this much data, so a part this large holds a list that grew by appends.
+                # Convert it to the form that makes further appends cheap.
+                if len(part) > MAX_PART_BYTES:
                     _chunk_lists(pairs)
                 data.add_all(pairs)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:

@@ -43,7 +43,7 @@ from .messages import (
 )
 from .snapshot_encoding import ContentError, decode_snapshot_parts, encode_snapshot_parts, start_snapshot_digest
 
-FORMAT = 2  # the format version of the entire data directory (`storage.py`)
+FORMAT = 2  # the version of the on-disk format, shared by snapshots and log files
 MAGIC = b"RAFTSNAP"
 PREFIX = "snapshot-"
 SUFFIX = ".snap"
@@ -176,10 +176,10 @@ class SnapshotFiles:
     # --- Reading ------------------------------------------------------------------------------------------------------
 
     def filled(self, message: InstallSnapshot) -> InstallSnapshot | None:
-        """Reads the snapshot part that an InstallSnapshot message names, and returns the message with that data.
+        """Returns an outgoing InstallSnapshot message with its part of the snapshot file read into `data`.
 
-        Returns None if a newer snapshot has replaced this one. A message that only queries the follower's progress is
-        returned unchanged. Raises DamagedError if the part is corrupt, or OSError.
+        A message that only asks which part the follower needs has no data, and is returned unchanged. The result is
+        None if a newer snapshot has replaced the file. Raises DamagedError if the part is corrupt, or OSError.
         """
         if message.offset >= message.snapshot.frames:
             return message

@@ -57,7 +57,8 @@ def maybe_take_snapshot(core: Core) -> None:
     new_bytes = core.log.bytes_after(core.newest_snapshot_index)
     is_due = core.rules.is_snapshot_due(new_entries, new_bytes, limits.snapshot_entries, limits.snapshot_bytes)
     if is_due and is_sending_snapshot(core):
-        # Postpone the next snapshot. It would restart the transfer, and a slow follower might never finish.
+        # A follower is still receiving the current snapshot. A new snapshot would make it start over, and a slow
+        # follower might never finish. So let the log grow further than usual first.
         is_due = core.rules.is_snapshot_due(new_entries, new_bytes, *_limits_during_transfer(core))
     if is_due or core.snapshot_requested:
         _take_snapshot(core)
@@ -106,7 +107,7 @@ def _compact_log(core: Core) -> None:
     durable_index = 0
     if core.snapshot is not None:
         durable_index = core.snapshot.last.index
-    # Never compact past the applied index, even if a snapshot from the leader covers more.
+    # A snapshot received from the leader can cover entries that this node has not applied yet. Do not discard those.
     index = min(core.rules.last_index_to_compact(durable_index, core.newest_snapshot_index), core.applied)
     log = core.log
     limits = core.limits
@@ -122,7 +123,8 @@ def _compact_log(core: Core) -> None:
         return
     log.compact(base)
     while len(core.configurations) > 1 and core.configurations[1][0] <= base:
-        del core.configurations[0]  # A newer configuration is in the snapshot, so this one is never needed again.
+        # The next configuration is already within the discarded part of the log, so the oldest one is obsolete.
+        del core.configurations[0]
     core.durable = max(core.durable, base)  # The compacted entries are durable, because the snapshot holds them.
     core.compacted_to = base
     core.dirty = True
@@ -131,10 +133,11 @@ def _compact_log(core: Core) -> None:
 
 
 def _release_retained_entries(core: Core, base: int) -> None:
-    """Lets compaction discard the entries that the leader was keeping for followers that receive a snapshot.
+    """Stops keeping old log entries for followers that are catching up from a snapshot, where that is possible.
 
-    A follower's entries are released if it needs none up to index `base`. If the log has grown too long, the entries of
-    all followers are released.
+    Such a follower needs the entries after its snapshot, so the leader delays discarding them. The leader now wants to
+    discard the entries up to `base`. It stops waiting for each follower that needs none of those. If the log has grown
+    too long, it stops waiting for all followers.
     """
     max_entries, max_bytes = _limits_during_transfer(core)
     log = core.log
@@ -146,9 +149,10 @@ def _release_retained_entries(core: Core, base: int) -> None:
 
 
 def _limits_during_transfer(core: Core) -> tuple[int, int]:
-    """Returns the (entries, bytes) by which the log may grow while a follower is receiving a snapshot.
+    """Returns how far the log may grow, as (entries, bytes), while a follower is receiving a snapshot.
 
-    The byte limit is at least the size of the snapshot.
+    These limits are higher than usual, to give the follower time to finish. A larger snapshot takes longer to send, so
+    they grow with its size: the byte limit is at least the size of the snapshot.
     """
     limits = core.limits
     factor = TRANSFER_GRACE_FACTOR
@@ -227,7 +231,7 @@ def _install_snapshot(core: Core, event: SnapshotReady) -> None:
 
 
 def _send_install_reply(core: Core, leader: str, snapshot: Snapshot, offset: int, *, done: bool) -> None:
-    """Replies to InstallSnapshot with the part that this node needs next, or with `done` if it needs no more."""
+    """Tells the leader which part of the snapshot this node needs next, or with `done` that it needs no more."""
     match = 0
     if done:
         match = snapshot.last.index
@@ -251,7 +255,8 @@ def on_install_reply(core: Core, now: int, message: InstallReply) -> None:
         core.needs_broadcast = True
         _finish_transfer(core, progress, min(message.match, core.log.last_index))
     elif message.offset == snapshot.frames:
-        # The follower has all parts and is writing them to disk. Poll it again after the next heartbeat round.
+        # The follower has all parts, but is still writing them to disk. Ask it again whether it is done once it has
+        # replied to the next heartbeat.
         progress.offset = message.offset
         progress.next_part = message.offset + 1
         progress.part_round = core.round + 1
@@ -259,7 +264,9 @@ def on_install_reply(core: Core, now: int, message: InstallReply) -> None:
         if message.offset > progress.offset:
             progress.next_part = max(progress.next_part, message.offset)
         else:
-            progress.next_part = message.offset  # A follower that restarts loses its parts and asks for earlier ones.
+            # The follower asks for an earlier part than before, for example because it restarted and lost the parts
+            # that it had. Resend from there.
+            progress.next_part = message.offset
         progress.offset = message.offset
         core.needs_broadcast = True
 
@@ -275,7 +282,10 @@ def _finish_transfer(core: Core, progress: FollowerProgress, match: int) -> None
 
 
 def abort_stalled_snapshot_transfers(core: Core, now: int) -> None:
-    """Stops sending snapshots to unresponsive followers, and stops retaining entries for them."""
+    """Gives up sending a snapshot to followers that have stopped responding.
+
+    The leader also stops keeping the log entries that they would have needed after the snapshot.
+    """
     for progress in core.progress.values():
         if now - progress.contact_at > core.limits.catch_up:
             progress.snapshot = None

@@ -32,13 +32,16 @@ class SortedStore(dict[str, Value]):
 
     def __init__(self, items: Mapping[str, Value] | None = None) -> None:
         super().__init__()
-        self.response_bytes = 0  # the total size of all values returned to clients; used to limit the work per step
+        # The total size of all values returned to clients. The Raft core watches it to limit how much work it does at
+        # once.
+        self.response_bytes = 0
         # The key index is a set of sorted lists. Each live or deleted key is in one of them or in `_unsorted_keys`.
         self._runs: list[list[str]] = []
         self._unsorted_keys: list[str] = []
         self._tombstones: dict[str, None] = {}  # deleted keys that have not been purged from the sorted index yet
         self._removals = 0
-        # Where the next purge of deleted keys resumes, as (index into `_runs`, position in that list).
+        # Deleted keys are removed from the sorted lists a few at a time. This is where that cleanup continues, as
+        # (index of the list in `_runs`, position in that list).
         self._purge_cursor = (0, 0)
         if items:
             self.add_all(items)

@@ -91,11 +91,15 @@ class Recovered(msgspec.Struct, frozen=True):
     hard_state: HardState
     entries: tuple[Entry, ...]
     torn: TornTail | None
-    starts: int  # how often a node has started on this directory; it also seeds the election timeouts
+    # How many times a node has started on this directory. The count is part of the random seed for election timeouts,
+    # so that they differ after each restart.
+    starts: int
     base: Base = NO_LOG
     loaded: Loaded | None = None  # the snapshot, if there is one
     incarnation: int = 0  # the id that the directory was given when it was created, or 0 if it has none
-    patience: int = 0  # how long the node must refuse to vote after this restart, in nanoseconds
+    # How long the node must refuse to vote after this restart, in nanoseconds. A leader's lease may still rely on a
+    # promise not to vote that the node made before it stopped.
+    patience: int = 0
 
 
 class _SegmentHeader(msgspec.Struct, frozen=True):
@@ -104,11 +108,13 @@ class _SegmentHeader(msgspec.Struct, frozen=True):
     format: int
     node: str
     cluster: str
-    record: int = 0  # the record number of this header
+    record: int = 0  # Records are numbered consecutively across all log files. This is the number of the header itself.
     term: int = 0  # the node's term when this log segment was created
     vote: str = ""
     incarnation: int = 0  # the unique id of the data directory; a node that has lost its directory is a different node
-    salt: int = 0  # a secret number that is mixed into the checksums of the records after the header
+    # A secret random number that is mixed into the checksums of the later records. Without it, a client could write a
+    # value that recovery mistakes for a valid record.
+    salt: int = 0
 
 
 # --- Decisions that a planted bug can replace -------------------------------------------------------------------------
@@ -151,7 +157,10 @@ def file_size_without_torn_tail(valid_size: int, _file_size: int) -> int:
 
 
 def replace_log_tail(entries: list[Entry], first: int, new_entries: tuple[Entry, ...]) -> None:
-    """Replaces the end of `entries` with `new_entries`, starting at position `first` (counted from 1)."""
+    """Replays one log write during recovery: drops the entries from position `first` on, and adds `new_entries`.
+
+    Positions are counted from 1.
+    """
     entries[first - 1 :] = new_entries
 
 
@@ -165,7 +174,10 @@ def sync_after_recovery(files: Files, handle: int) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Storage:
-    """The functions that make the storage layer's safety decisions. A planted bug replaces one of them."""
+    """The functions on which crash safety depends, such as when to fsync and how to treat a corrupt record.
+
+    They are fields so that a deliberately buggy version of the node can replace one of them.
+    """
 
     recover_hard_state: Callable[[HardState], HardState] = restore_term_and_vote
     must_sync: Callable[[Sequence[Persist]], bool] = always_require_fsync
@@ -238,7 +250,7 @@ class _Replay:
     checksum: int = NO_RECORD  # the checksum of the last valid record
     valid_size: int = 0  # the number of valid bytes read from the current segment file
     segments: list[Segment] = field(default_factory=list)
-    # The error message to raise if the beginning of the log turns out to be missing.
+    # The start of the error message for a gap between the snapshot and the first entry in the log files.
     gap_message: str = ""
 
 
@@ -359,7 +371,10 @@ def _replay_segments(
 
 
 def _find_log_base(replay: _Replay, snapshot: Loaded | None) -> Base:
-    """Returns the position at which the recovered log starts. Raises DamagedError if earlier entries are missing."""
+    """Returns the index, term and hash of the entry just before the first one that recovery found in the log files.
+
+    The snapshot must cover everything up to that entry. Otherwise entries are missing, and DamagedError is raised.
+    """
     if snapshot is None:
         last = NO_LOG
         source = "log"
@@ -408,7 +423,8 @@ class WriteAheadLog:
         compacted_index = max(persist.compacted for persist in batch)
         size_limit = self.segment_bytes
         if compacted_index:
-            # Start the next segment early, because compaction can only delete whole segments.
+            # A snapshot has made old entries unnecessary, but only whole log files can be deleted. So switch to a new
+            # file sooner than usual, which allows a later snapshot to delete the current one.
             size_limit //= 8
         if self.newest_segment_bytes >= size_limit:
             self._start_segment()
@@ -482,10 +498,11 @@ def _write_atomically(files: Files, directory: str, name: str, content: bytes) -
 
 
 def _increment_start_count(files: Files, directory: str, *, is_log_empty: bool) -> int:
-    """Increments the count of the node's starts on disk, and returns the new value.
+    """Adds 1 to the file that counts how often the node has started, and returns the new count.
 
-    The count keeps a restarted node from accepting replies that were meant for its previous process. It must never
-    repeat, so a missing counter file is an error unless the log is empty.
+    The node derives the numbers of its requests to peers from this count. So after a restart, it cannot mistake a reply
+    to its previous process for a reply to a new request. That works only if no count is used twice, so a missing file
+    is an error unless the log is empty too.
     """
     path = f"{directory}/{STARTS_FILE}"
     starts = 1 + _read_number(files, path, "how often this node was started", may_be_missing=is_log_empty)
@@ -494,9 +511,10 @@ def _increment_start_count(files: Files, directory: str, *, is_log_empty: bool) 
 
 
 def _record_no_vote_period(files: Files, directory: str, patience_ns: int) -> int:
-    """Stores how long this node promises not to vote after a heartbeat. Returns the longest value ever stored.
+    """Stores how long this node promises not to vote after a heartbeat, and returns the longest value ever stored.
 
-    The node may have just restarted with a shorter timeout. A leader's lease can still depend on the old promise.
+    A leader's lease relies on that promise. If the node restarts with a shorter election timeout, a lease based on the
+    old, longer promise may still be running. So the node must wait for the longest period before it votes.
     """
     path = f"{directory}/{PATIENCE_FILE}"
     stored_ns = _read_number(files, path, "for how long this node withholds its votes", may_be_missing=True)
@@ -591,7 +609,7 @@ def open_log(
     torn, size = _replay_segments(files, directory, storage, replay, loaded)
     if loaded is not None and loaded.snapshot.last.term > replay.hard_state.term:
         # The node crashed after storing a snapshot but before storing its term, so take the term from the snapshot.
-        # Leaving the vote empty is safe, because a vote is sent only after its term is durable.
+        # The node cannot have voted in that term, because it stores a term before it sends a vote in it.
         replay.hard_state = HardState(loaded.snapshot.last.term, "")
     base = _find_log_base(replay, loaded)
     handle = files.open(f"{directory}/{segment_file_name(replay.segments[-1].first_record)}")
@@ -625,7 +643,10 @@ def open_log(
 
 
 def read_as_it_is(files: Files, directory: str) -> Recovered:
-    """Reads any node's data directory without changing it. Raises the same errors as `open_log`."""
+    """Reads the stored state from a data directory, whichever node it belongs to, without repairing or changing it.
+
+    Raises the same errors as `open_log`.
+    """
     names = [name for name in files.names(directory) if is_segment(name)]
     if not names:
         raise ForeignError(f"{directory} has no log")

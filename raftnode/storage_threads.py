@@ -129,7 +129,8 @@ class SnapshotWriterThread(_StorageThread[SaveSnapshot | KeepSnapshot]):
 
     def _process_queue(self) -> None:
         while True:
-            # Keep the task out of a local variable, which would hold a copy of the store in memory until the next task.
+            # Each task holds a copy of the whole store. Pass it on directly, because a local variable would keep that
+            # copy in memory while this thread waits for the next task.
             self._write_snapshot(self._queue.get())
 
     def _write_snapshot(self, effect: SaveSnapshot | KeepSnapshot) -> None:

@@ -78,7 +78,10 @@ class AlternatingLoad:
         return self._regular.next_invocation(now, free)
 
     def _sustainable_rate(self) -> float:
-        """Returns a rate in operations per second that is a safe fraction of the throughput measured so far."""
+        """Returns the operations per second for the rest of the run: a fraction of the throughput measured so far.
+
+        The rate stays below that throughput so that the cluster is not overloaded.
+        """
         active_seconds = (1 - LATENCY_PHASE_FRACTION) * self._turns_end_ns / 2 / SECOND
         return max(MIN_OPS_PER_SECOND, REGULAR_LOAD_FRACTION * self._ok_count / active_seconds)
 
@@ -86,7 +89,9 @@ class AlternatingLoad:
         """Returns the workers that may invoke an operation now, starting with the one that has been idle longest."""
         idle = [number for number in free if number in self._clients]
         if self._now_ns < self._latency_end_ns and len(idle) < len(self._clients):
-            return []  # Latency is measured with one operation at a time, and one is still in flight.
+            # The benchmark first measures latency, with only one operation in flight at a time. One is in flight now,
+            # so no worker may start another.
+            return []
         if not self._owns_time_slice(self._now_ns // self._turn_ns):
             return []
         return idle

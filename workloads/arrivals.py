@@ -2,15 +2,16 @@
 
 Like the generators, this module reads no clock; the time is an argument.
 
-Each operation gets two random timeouts: one in total, and one per attempt. With fixed timeouts, all clients blocked by
-a partition would give up together. Often none would still be waiting at the old leader when the partition ends.
+Each operation gets two random timeouts: one in total, and one per attempt. Some bugs show only in what an old leader
+tells its waiting clients when a partition ends. With fixed timeouts, all of those clients would give up together, and
+often none would be left by then.
 
 On real nodes, some clients have special roles:
 
 - A few clients wait longer than the store's internal timeouts. Only they see the responses that the store sends after
   those timeouts expire.
-- One client at each node only reads. A partitioned node blocks updates, and their clients, while it waits for a
-  majority, but it may still serve stale reads.
+- One client at each node only reads. A partitioned node may serve stale reads, but the other clients would rarely
+  notice, because they are stuck in writes that wait for a majority.
 """
 
 from __future__ import annotations
@@ -118,7 +119,8 @@ class GeneratedLoad:
         if self.rate:
             self._due_ns += round(self._uniform(0, 2) / self.rate * SECOND)
 
-        # If no free worker can invoke the operation, it is dropped.
+        # Find an idle worker that may send this operation: some operations need one particular client, and some workers
+        # only read. If there is none, the operation is dropped.
         if op.process != ASKED_BY_ANYBODY:
             worker = next((number for number in free if number == op.process % self._worker_count), None)
         else:

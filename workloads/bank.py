@@ -12,7 +12,8 @@ from splitbrain.workloads.keys import KeyedGenerator
 from splitbrain.workloads.workload import Workload
 
 NAME = "bank"
-# Few keys and short histories keep the check fast, because it must guess which indeterminate transfers took effect.
+# The checker must try out which timed-out transfers took effect, and that gets slow in a long history. So only a few
+# keys are in use at a time, and each is replaced by a new one after a limited number of operations.
 ACTIVE_KEYS = 2
 USES_PER_KEY = 60
 ACCOUNTS = tuple(f"account-{number}" for number in range(5))

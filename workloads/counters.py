@@ -16,7 +16,9 @@ from splitbrain.workloads.workload import Workload
 READ_PROBABILITY = 0.3
 ACTIVE_KEYS = 3
 USES_PER_KEY = 80
-MAX_AMOUNT = 5  # Small amounts make it cheaper for the checker to work out which timed-out additions took effect.
+# The checker must consider every sum that the timed-out additions could have produced. Small amounts keep the number of
+# different sums low.
+MAX_AMOUNT = 5
 
 
 class AmountGenerator(KeyedGenerator):

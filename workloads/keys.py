@@ -24,7 +24,8 @@ class KeyedGenerator:
         self._uses = uses
         self._draw = Random(f"{seed}/workload/{workload}")  # noqa: S311 - not used for cryptography
         self._key_count = 0
-        # Stagger how often the first keys are used, so that they are not all replaced at the same time.
+        # A key is replaced by a new one after `uses` operations. The first keys get different shares of that number, so
+        # that they are not all replaced at the same time.
         self._remaining_uses = {self._new_key(): uses * (index + 1) // active for index in range(active)}
         self._last_value = 0
 
@@ -34,7 +35,7 @@ class KeyedGenerator:
         return key
 
     def _next_key(self) -> str:
-        """Picks a random active key, and replaces it with a new one if this was its last use."""
+        """Picks one of the keys in use at random. A key that reaches its limit of operations is replaced."""
         key = self._draw.choice(list(self._remaining_uses))
         self._remaining_uses[key] -= 1
         if self._remaining_uses[key] == 0:

@@ -17,7 +17,8 @@ ACTIVE_KEYS = 5
 USES_PER_KEY = 60
 RELEASE_PROBABILITY = 0.5  # the probability of releasing a lock that is or may be held
 REACQUIRE_PROBABILITY = 0.4  # the probability that the holder of a reentrant lock acquires it again
-# The client id with which each lock is acquired at the end of a run. All other ids start at 1.
+# At the end of a run, every lock is acquired once more, which shows whether it is still held. That acquire names this
+# holder. All other holder ids start at 1, so it cannot be confused with them.
 FINAL_HOLDER = 0
 
 

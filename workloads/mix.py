@@ -18,7 +18,8 @@ class WorkloadMix:
         self._rng = Random(f"{seed}/workload/mix")  # noqa: S311 - not used for cryptography
         self._workloads = {workload.name: workload for workload in workloads}
         self._generators: dict[str, Generator] = {workload.name: workload.make(seed) for workload in workloads}
-        # Maps a workload name and a key to the first operation on that key.
+        # The keys used so far, which are read at the end of the run: workload name -> key -> first operation on that
+        # key.
         self._first_ops: dict[str, dict[str, Op]] = {name: {} for name in self._generators}
 
     def next_op(self, now: int, free: int) -> Op | None:
@@ -32,7 +33,8 @@ class WorkloadMix:
         else:
             self._first_ops[name].setdefault(op.key, op)
         if op.workload != name:
-            # Correct the workload name, which is wrong if a user copied a workload and renamed it.
+            # A user may define a workload as a renamed copy of another. Its generator still labels operations with the
+            # original name, so replace that.
             return replace(op, workload=name)
         return op
 

@@ -13,7 +13,8 @@ from splitbrain.workloads.generator import DRAIN, Op
 from splitbrain.workloads.keys import KeyedGenerator
 from splitbrain.workloads.workload import Workload
 
-ACTIVE_KEYS = 6  # Several queues are used, because concurrent removals from one queue contend with each other.
+# Operations are spread over several queues, because clients that take from the same queue compete for the same element.
+ACTIVE_KEYS = 6
 USES_PER_KEY = 60
 PUT_PROBABILITY = 0.55
 FIRST_OFFSET = 0  # A poll from this offset reads the whole log.
@@ -53,7 +54,8 @@ KAFKA = replace(
     kinds=("send", "poll"),
     make=lambda seed: PileGenerator(seed, "kafka", "log", "send", "poll"),
     update="send",
-    # As in Maelstrom, a poll may miss recent messages. It must still continue from its client's last offset.
+    # As in Maelstrom, a poll of the log need not return the newest messages yet. It must still start at the offset
+    # where its client's previous poll ended.
     eventual=True,
     final="poll",
     answers=frozenset({"send", "poll"}),

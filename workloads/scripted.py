@@ -1,8 +1,10 @@
 """Replays the operations of an earlier run, at the same times and by the same workers.
 
-A history records the time, worker and timeouts of each invocation. A replay therefore needs no random draws, and any
-operation can be removed without shifting the others. The final reads are derived from the keys that were used. In the
-simulator, the replay repeats the original run exactly.
+A history records the time, worker and timeouts of each invocation, so a replay makes no random choices. That means that
+any operation can be left out without changing the others. In the simulator, a full replay repeats the original run
+exactly.
+
+The reads at the end of the run are not replayed, but generated again for the keys that were used.
 """
 
 from __future__ import annotations
@@ -92,17 +94,17 @@ class ScriptedLoad:
         return self._upcoming[-1].at
 
     def _choose_invoking_process(self, planned: PlannedOp) -> int:
-        """Returns the client process that must send the operation, if it matters.
+        """Returns the client process that must send the operation, or `ASKED_BY_ANYBODY` if any process may.
 
-        Some locks can be released only by their owner. The owner in a replay may differ from the one in the original
-        run.
+        Some locks can be released only by the process that acquired them. Another process may win the lock in the
+        replay than in the original run, so a release goes to whichever process holds the lock now.
         """
         if planned.f == "release" and WORKLOADS[planned.workload].owned:
             return self._lock_owners.get(planned.key, NO_PROCESS)
         return ASKED_BY_ANYBODY
 
     def observe(self, op: Op) -> None:
-        """Tracks the owners of locks. Nothing else in a replay depends on responses."""
+        """Notes which process holds each lock, so that the same process can release it. Ignores all other results."""
         if op.f == "acquire" and op.type == "ok":
             self._lock_owners[op.key] = op.process
         elif op.f == "release" and op.type != "info":

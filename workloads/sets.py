@@ -21,7 +21,11 @@ READ_PAUSE_NS_PER_ELEMENT = 15_000
 
 
 class GrowingGenerator(KeyedGenerator):
-    """Adds to and reads a single set. Its key is the workload's name, so that stores without keys can be tested too."""
+    """Generates additions to one set, and reads of it.
+
+    Using only one set means that the workload also runs on stores that have no keys. The set's key is the workload's
+    name.
+    """
 
     def __init__(self, seed: int, workload: str) -> None:
         super().__init__(seed, workload, workload, ACTIVE_KEYS, USES_PER_KEY)
@@ -65,7 +69,9 @@ SET = Workload(
     make=lambda seed: GrowingGenerator(seed, "set"),
     update="add",
     key="set",
-    value=lambda number: -number,  # Negative values never collide with the elements that the generator adds.
+    # After healing all faults, the harness adds an element to check that writes work again. It is negative, so it
+    # differs from all elements that the generator adds.
+    value=lambda number: -number,
     asked_as={"read": "members"},
 )
 

@@ -14,7 +14,7 @@ from splitbrain.workloads.workload import Workload
 ACTIVE_KEYS = 4
 USES_PER_KEY = 120
 READ_PROBABILITY = 0.5
-WRITE_PROBABILITY = 0.4  # Operations that are neither reads nor writes are deletes.
+WRITE_PROBABILITY = 0.4  # The remaining 10 % of the operations are deletes.
 MAX_PADDING_CHARS = 64 * 1024
 LONG_KEY = "b" * 480  # The built-in store accepts keys of up to 512 bytes.
 LARGE_VALUE_INTERVAL_NS = 50_000_000  # the minimum time between large values, regardless of the rate of operations

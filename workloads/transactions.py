@@ -17,7 +17,8 @@ from splitbrain.workloads.keys import KeyedGenerator
 from splitbrain.workloads.workload import Workload
 
 NAME = "txn-list-append"
-KEY = "txn"  # Every `Op` needs a key, so transactions use this dummy. Their real keys are in their value.
+# A transaction lists the keys that it uses in its value. But every `Op` must have a `key`, so it gets this placeholder.
+KEY = "txn"
 ACTIVE_KEYS = 6
 USES_PER_KEY = 80
 MAX_STEPS = 4
@@ -29,7 +30,9 @@ READS_PER_FORK_GROUP = 8
 
 ACTIVE_PAIRS = 2
 USES_PER_PAIR = 150
-DISTINCT_VALUES = 5  # The `multi` workload writes only this many different values. Its checker needs no unique ones.
+# The `multi` workload writes values from 1 to this number. Repeated values are fine, because its checker tries out
+# orders of transactions and does not need to trace each read to one write.
+DISTINCT_VALUES = 5
 
 Step = list[Any]
 """A micro-operation [function, key, value]. The value of a read is None until the response arrives."""
@@ -51,7 +54,7 @@ def list_key_groups_used(transactions: Iterable[Sequence[Step]]) -> list[str]:
 
 
 def split_reads_into_transactions(keys: Sequence[str]) -> list[list[Step]]:
-    """Returns the smallest number of transactions that read all the keys."""
+    """Builds read-only transactions that together read all the keys, with at most MAX_FINAL_READS keys in each."""
     return [
         build_read_micro_ops(keys[start : start + MAX_FINAL_READS]) for start in range(0, len(keys), MAX_FINAL_READS)
     ]
@@ -88,7 +91,10 @@ class TransactionGenerator(KeyedGenerator):
 
 
 class ForkGenerator(KeyedGenerator):
-    """Generates `long-fork` transactions: each key of a group is written once, while others read the whole group."""
+    """Generates transactions that can reveal a long fork: two readers that see two writes in opposite orders.
+
+    Keys come in small groups. Each key is written once, and other transactions read all keys of the group.
+    """
 
     def __init__(self, seed: int) -> None:
         super().__init__(seed, "long-fork", "f", KEYS_PER_FORK_GROUP, READS_PER_FORK_GROUP)
@@ -107,9 +113,10 @@ class ForkGenerator(KeyedGenerator):
 
 
 class GroupGenerator(KeyedGenerator):
-    """Generates transactions that each read and write one pair of keys.
+    """Generates transactions of reads and writes, each confined to one fixed pair of keys.
 
-    Each pair of keys has a short history of its own, so the checker can try every order of its transactions.
+    No transaction touches two pairs, so each pair can be checked separately. Its history is short enough for the
+    checker to search through the possible orders of its transactions.
     """
 
     def __init__(self, seed: int) -> None:

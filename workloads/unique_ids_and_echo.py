@@ -48,7 +48,8 @@ ECHO = replace(
     kinds=("echo",),
     make=lambda _seed: RepeatingGenerator(ECHO_OP),
     update="echo",
-    value=lambda number: f"{ECHO_OP.value} {number}",  # The text prefix keeps the value from being parsed as a number.
+    # The value to echo must be text, so put a prefix before the number. Digits alone could be parsed as a number.
+    value=lambda number: f"{ECHO_OP.value} {number}",
     final="echo",
     answers=frozenset({"echo"}),
     closing=lambda _: (ECHO_OP.value,),

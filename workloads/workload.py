@@ -56,11 +56,17 @@ class Workload(msgspec.Struct, frozen=True):
         return make_model(self.model, **self.options)
 
     def asked(self, f: str) -> str:
-        """Returns the request that clients send for the operation `f`. It is `f` unless `asked_as` renames it."""
+        """Returns the name of the request that a client sends for the operation `f`, which is usually `f` itself.
+
+        For example, the `set` workload records a "read" in the history, but sends the request "members".
+        """
         return self.asked_as.get(f, f)
 
     def final_ops(self, asked: Iterable[tuple[str, Any]]) -> list[Op]:
-        """Returns the final reads, which every node gets at the end. `asked` lists each invocation's (key, value)."""
+        """Returns the operations, usually reads, that are sent to every node at the end of a run to check its state.
+
+        They cover all keys that the run used. `asked` holds the (key, value) of each operation in the run.
+        """
         values_by_key: dict[str, list[Any]] = {}
         for key, value in asked:
             values_by_key.setdefault(key, []).append(value)

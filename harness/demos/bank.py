@@ -34,7 +34,8 @@ WITHDRAWALS = {"A": (ACCOUNTS[1], 70), "B": (ACCOUNTS[2], 50)}
 CLIENT_NODES = ("n1", "n2")
 # Neither client may talk to the leader directly, or its withdrawal would always win the race.
 REQUIRED_LEADER = "n3"
-# The disks are slow, so that both replicas have read the balance before either withdrawal is committed.
+# The bug shows only if both withdrawals check the balance before either one is committed. Slow disks delay the commits
+# long enough for that.
 SLOW_DISKS = Conditions(disk=DiskConditions(floor=50 * MILLISECOND))
 BUGGY_BANK_BUILD = "bug:bank-check-before-log"
 MAX_SESSIONS = 100
@@ -84,7 +85,8 @@ def build_withdrawal_scenario(build: str, seed: int) -> Scenario:
     """Returns a scenario without faults in which both clients request their withdrawals at the same time."""
     operations = []
     for worker, (own_account, amount) in enumerate(WITHDRAWALS.values()):
-        # Transfer $0 first. That opens the client's session, which would otherwise delay its withdrawal.
+        # A client's first write takes longer, because it must also open a session. So each client first transfers $0,
+        # and the two withdrawals can then start without that delay.
         empty_transfer = {"from": own_account, "to": own_account, "amount": 0}
         withdrawal = {"from": SHARED_ACCOUNT, "to": own_account, "amount": amount}
         for at_ns, transfer in ((0, empty_transfer), (SECOND, withdrawal)):

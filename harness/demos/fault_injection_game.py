@@ -42,7 +42,8 @@ FAULT_BY_ACTION = {"cut": ("partition", "isolate"), "kill": ("kill", "kill")}
 class PlayerOperation(msgspec.Struct):
     """A read or write that the player has requested, and its result. The page's script reads these fields."""
 
-    node: str  # The node that the player picked. In a partition, the client stays on this node's side.
+    # The node to which the player sent the operation. During a partition, the client is on the same side as this node.
+    node: str
     f: str
     value: Any
     at_ns: int = msgspec.field(name="at")

@@ -36,7 +36,9 @@ LOOPBACK_HOSTS = ["localhost", "127.0.0.1", "[::1]"]
 def create_results_app(results: Path, token: str = "", host: str = "localhost") -> Starlette:
     """Returns the web application that shows a results folder.
 
-    If `token` is empty, there is no authentication. The Host header must then be `host` or a loopback name.
+    If `token` is given, requests must present it. Otherwise there is no login, and the application accepts only
+    requests whose Host header is `host` or a loopback name. That keeps other websites from reading the results through
+    DNS rebinding.
     """
     index = LiveRunIndex(results)
     # Reading all runs takes a moment. Doing that now keeps the first request fast.

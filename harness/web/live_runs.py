@@ -108,7 +108,7 @@ def _read_run_progress(folder: Path, run: RunIndexRow) -> WorkInProgress:
     try:
         with (folder / "history.jsonl").open("rb") as history:
             history.seek(max(0, history.seek(0, os.SEEK_END) - HISTORY_TAIL_BYTES))
-            # The last line of the history may be half written, so the line before it is used.
+            # Read the second-to-last line of the history, because the run may still be writing the last one.
             event = msgspec.json.decode(history.read().splitlines()[-2], type=dict[str, Any])
         status += f": {event['i'] + 1:,} events in {event['t'] / SECOND:.0f} s"
     except (*JSON_READ_ERRORS, IndexError, KeyError, TypeError):
