@@ -22,15 +22,16 @@ from splitbrain.harness.faults.delay_faults_until_recovery import FaultPacer
 from splitbrain.harness.faults.triggers import FaultScheduler
 from splitbrain.harness.util.units import SECOND
 
-# An isolated leader stays isolated this long after its successor was elected, so that clients use both leaders.
+# After a new leader has been elected, the old one stays cut off for this much longer. Clients then talk to both leaders
+# at once, which exposes an old leader that still serves requests.
 TWO_LEADERS_OVERLAP_NS = SECOND
 
 
 class FaultTiming:
     """Decides when to delay a fault, and when to keep a fault active for longer than planned.
 
-    Times are nanoseconds from the start of the run. Each `unrecovered` argument holds the ids of the faults that have
-    started and are not over yet.
+    Times are nanoseconds from the start of the run. The methods' `unrecovered` argument holds the ids of the faults
+    that have started, and from which the cluster has not recovered yet.
     """
 
     def __init__(
@@ -38,7 +39,8 @@ class FaultTiming:
     ) -> None:
         """Creates the fault timing for one run. The clients must stop by `latest_end_ns`.
 
-        A replay does not delay faults to let the cluster recover, because its schedule already includes those delays.
+        Normally, a fault is delayed until the cluster has recovered from the previous one. A replay skips this, because
+        it uses the times that the faults had in the original run, and those already include the delays.
         """
         self._log = log
         self._latest_end_ns = latest_end_ns
@@ -51,11 +53,12 @@ class FaultTiming:
         self._pacer.record_update(now_ns, self._log.baseline_end_ns)
 
     def must_hold(self, scheduler: FaultScheduler, unrecovered: AbstractSet[str], now_ns: int) -> bool:
-        """Returns whether new faults must wait, because they would keep the cluster from recovering."""
+        """Returns whether the next faults must be postponed, for example because the cluster is still recovering."""
         log, active = self._log, scheduler.active_faults
         if self._would_overlap_exclusive_fault(scheduler, unrecovered, now_ns):
             return True
-        # A run that was extended beyond its planned end injects its extra faults one at a time. They need no delay.
+        # `planned_faults_end_ns` is set only if the run was extended with extra faults. Those faults are injected one
+        # at a time anyway, so they need no delay.
         if not self._paces_faults() or self._is_replay or log.planned_faults_end_ns:
             return False
         # Delay new faults while an earlier fault has not been applied yet. For example, a power cut may be waiting for
@@ -64,8 +67,8 @@ class FaultTiming:
             return True
         if self._pacer.needs_recovery(now_ns, log.baseline_end_ns, log.faults_end_ns, log.plan.time_scale):
             return True
-        # Delay new faults while the cluster is still replacing an isolated leader. Another fault could take away the
-        # quorum that the election needs.
+        # Delay new faults while the leader is cut off and no new one has been elected yet. Another fault could take out
+        # more nodes, and leave too few for the election.
         for fault in active.values():
             if scheduler.is_overdue(fault, now_ns) and self.fault_to_prolong(fault.id, now_ns):
                 absence = find_leader_isolation_period(fault, log)
@@ -74,9 +77,10 @@ class FaultTiming:
         return False
 
     def fault_to_prolong(self, fault_id: str, now_ns: int) -> Fault | None:
-        """Returns the fault if it isolates the leader and must stay active to give a new leader time to take over.
+        """Returns the fault if it must stay active past its planned end, or else None.
 
-        Otherwise returns None.
+        A fault that cuts off the leader tests failover only if the other nodes have time to elect a new leader. So it
+        is prolonged until they have done so, up to a time limit.
         """
         log = self._log
         if not self._paces_faults() or not log.plan.has_leader:
@@ -114,7 +118,8 @@ class FaultTiming:
     def _paces_faults(self) -> bool:
         """Returns whether faults may be delayed or prolonged to suit the speed of the store.
 
-        The run must start with a fault-free period, and its fault schedule must not come from the user.
+        The store's normal speed is measured before the first fault, so the run must start with a fault-free period. A
+        schedule that the user has supplied is never changed in this way.
         """
         log = self._log
         return self._cluster_timing.paces_faults and not log.plan.scheduled_faults and log.baseline_end_ns > 0

@@ -55,7 +55,9 @@ from splitbrain.workloads.catalog import WORKLOADS
 
 logger = logging.getLogger("splitbrain")
 
-LYING_FSYNC_FAULT_TYPE = "lie"  # No correct store survives this fault. It only shows that the checks can detect a loss.
+# This fault makes the disk acknowledge an fsync without storing the data. Even a correct store then loses data, so the
+# fault is used only to prove that the checks notice such a loss.
+LYING_FSYNC_FAULT_TYPE = "lie"
 
 
 class RunAnalysis(msgspec.Struct):
@@ -148,7 +150,11 @@ def _check_histories(log: RunLog, print_message: Callable[[str], None]) -> dict[
 
 
 def _checker_budget_per_workload(log: RunLog) -> Budget:
-    """Returns the checker's budget. It is in steps for a deterministic run, whose verdict must not depend on speed."""
+    """Returns how much work the checker may spend on the history of one workload before it gives up.
+
+    The limit is normally a time. For a deterministic run it is a number of search steps instead, so that the verdict is
+    the same on fast and slow machines.
+    """
     if log.capabilities.is_deterministic:
         return STEP_BUDGET
     total_seconds = max(log.plan.check_budget_seconds, (log.plan.end_ns + log.extended_ns) / SECOND)
@@ -181,7 +187,8 @@ def _collect_findings(
     findings += infrastructure_errors
     findings += _early_end_findings(log)
     findings += _failed_heal_findings(log)
-    # A liveness failure counts only if the harness cannot have caused it.
+    # Blame the store for not recovering only if nothing else can explain it: neither an infrastructure error, nor the
+    # user interrupting the run.
     if not infrastructure_errors and not log.interrupted:
         findings += liveness_failures
     findings += findings_for_missing_final_reads(log, exited_nodes={finding.node for finding in exits})
@@ -260,7 +267,8 @@ def _unmet_criteria_findings(criteria: list[PassCriterion], *, with_advice: bool
 def _with_control_findings(log: RunLog, findings: list[Finding]) -> list[Finding]:
     """Adds a note to the findings if the run had a fault that can break even a correct store.
 
-    One such fault is a disk that lies about fsync. Another is a power cut that undoes unsynced changes to a directory.
+    The note warns the reader that a violation in this run need not be a bug. One such fault is a disk that acknowledges
+    an fsync without storing the data. Another is a power cut that undoes unsynced changes to a directory.
     """
     if any(fault.family == LYING_FSYNC_FAULT_TYPE for fault in log.schedule):
         findings = [Finding(Outcome.VIOLATION, Check.CONTROL), *findings]
@@ -293,5 +301,6 @@ def _summarize_faults_of_passed_run(log: RunLog) -> str:
     faults = "every fault" if len(started_faults(log)) == len(log.schedule) else "every fault that started"
     if log.baseline_end_ns:
         return f"{faults} took effect and recovered"
-    # The text omits "took effect", because a `--faults chaos` run can pass even if some faults had no effect.
+    # A run without a fault-free start (`--faults chaos`) can pass even if some faults had no effect. So the text must
+    # not claim that they all took effect.
     return f"{faults} recovered"

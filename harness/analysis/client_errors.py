@@ -12,8 +12,11 @@ from splitbrain.harness.cluster import Completion, OperationAttempt
 from splitbrain.harness.outcome import Outcome
 
 MAX_ERRORS_SHOWN = 5
-CAS_REJECTIONS = frozenset({"cas-mismatch", "cas-refused"})  # These are regular results of a compare-and-set.
-# This pattern matches the numbers in ids, keys and addresses. It does not match status codes, which tell errors apart.
+# A compare-and-set reports these errors when it is rejected, for example because the key has another value. That is a
+# normal result, so they do not count as client errors.
+CAS_REJECTIONS = frozenset({"cas-mismatch", "cas-refused"})
+# This pattern matches numbers that vary between occurrences of one error, as in "n2" or ":8080". It does not match a
+# short standalone number such as the 503 in "HTTP 503", because different status codes are different errors.
 VARIABLE_NUMBERS = re.compile(r"\d{4,}|(?<=[A-Za-z.:-])\d+")
 
 

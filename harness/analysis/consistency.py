@@ -41,7 +41,8 @@ RULES_FORBIDDEN_AT_EVERY_LEVEL = frozenset({rules.INVENTED, rules.EARLY, rules.R
 """Stale reads cannot explain these anomalies, so no consistency model allows them."""
 
 STEP_BUDGET = Budget(steps=2_000_000, seconds=None)  # A budget in steps gives the same verdict on every machine.
-# If several keys have an invalid history, one is explained in full. Each of the others gets this small budget.
+# If several keys have an invalid history, only one of them is explained in full. Each of the others is checked with
+# this small limit on search steps, just to see whether it shows a different kind of anomaly.
 OTHER_KEY_BUDGET = Budget(steps=5_000, seconds=None)
 MAX_OTHER_KEYS = 16
 
@@ -76,13 +77,15 @@ def check_workload_history(workload: str, events: Events, store_consistency: str
     verdict = check_linearizability(events)
     if consistency == LINEARIZABLE or verdict.rule in RULES_FORBIDDEN_AT_EVERY_LEVEL:
         return verdict
-    # The verdict describes only one key. The consistency model may allow that key's anomaly, but forbid the anomaly of
-    # another key. So the other invalid keys are checked too.
+    # The store promises less than linearizability, so it may be allowed the anomaly in `verdict`, such as a stale read.
+    # But `verdict` covers only one key. Another key may have an anomaly that is never allowed, such as a read of a
+    # value that nobody wrote. So check the other invalid keys too.
     for other in check_remaining_invalid_keys(workload, events, verdict):
         if other.rule in RULES_FORBIDDEN_AT_EVERY_LEVEL:
             return msgspec.structs.replace(other, operations=verdict.operations, per_key=verdict.per_key)
-    # The checker's algorithms "answers" and "totals" report values that can never be correct, such as a wrong bank
-    # total. Weaker consistency models forbid those values too, so the verdict is final.
+    # `way` names the algorithm that gave the verdict. "answers" and "totals" do not search for an order of the
+    # operations. They find values that are wrong under every consistency model, such as a wrong total of bank balances.
+    # So there is no point in checking a weaker model.
     if verdict.verdict != "invalid" or verdict.way in {"answers", "totals"}:
         return verdict
     return _check_weaker_consistency(consistency, verdict, events, check_linearizability)
@@ -94,7 +97,8 @@ def _check_linearizability(workload: str, check: HistoryChecker, events: Events)
 
 def _check_events(events: Events, model: Model, check: HistoryChecker) -> Verdict:
     history = History.from_events(events)
-    # A workload invokes only operations that its model knows, so if the model rejects one, its result is malformed.
+    # `model.refuses` finds operations that the model cannot interpret. The workload sends only well-formed requests, so
+    # in such an operation it must be the store's response that is malformed.
     malformed = next((op for op in history if model.refuses(op)), None)
     if malformed is not None:
         return _malformed_result_verdict(history, model, malformed)
@@ -222,9 +226,10 @@ def _check_weaker_consistency(
 
 
 def _broken_session_verdict(base: Verdict, broken_guarantees: dict[str, dict[str, Any]]) -> Verdict:
-    """Returns an invalid verdict that is explained by the broken session guarantees alone.
+    """Returns an "invalid" verdict for a history that breaks session guarantees, such as read-your-writes.
 
-    The counterexample to linearizability is left out, because the store's consistency model allows it.
+    `base` explains why the history is not linearizable. That explanation is replaced, because this store does not
+    promise linearizability.
     """
     name, result = next(iter(broken_guarantees.items()))
     operations = result["operations"]
@@ -242,7 +247,7 @@ def _broken_session_verdict(base: Verdict, broken_guarantees: dict[str, dict[str
 
 
 def drop_reads_before_heal(events: Iterable[dict[str, Any]]) -> Events:
-    """Returns all updates, but only those reads that were invoked after all faults had healed."""
+    """Returns the history without the reads that were invoked before all faults had healed. All updates are kept."""
     processes_in_early_read: set[int] = set()
     remaining = []
     for event in events:

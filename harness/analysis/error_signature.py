@@ -21,14 +21,18 @@ VARIABLE_PARTS = (
 )
 BRACKETS_WITH_VALUES = re.compile(r"\[[^\[\]]*#[^\[\]]*\]|\{[^{}]*#[^{}]*\}")
 SEVERAL_VALUES = re.compile(r"#(?:[\s,.:-]*#)+")
-LEADING_TIMESTAMP = re.compile(r"^[\s#:=,.-]+")  # This matches a timestamp after its numbers have been masked.
+# Numbers are replaced with "#" first. So a timestamp at the start of a message has become a run of "#" and punctuation
+# by the time that this pattern is applied.
+LEADING_TIMESTAMP = re.compile(r"^[\s#:=,.-]+")
 JAVA_PACKAGE = re.compile(r"\b(?:[a-z][a-z\d]*\.){2,}(?=[A-Z])")
 
 
 def error_signature(message: str, frame: str | None = None) -> str:
-    """Returns the message with `#` for its numbers, paths, addresses and times, followed by the stack frame.
+    """Returns a form of an error message that is the same each time that this error occurs.
 
-    The result has no colon and no slash, because these separate the parts of a signature.
+    Numbers, paths, addresses and times become `#`, and the stack frame is appended if there is one. Colons and slashes
+    are removed, because the result becomes part of a failure signature such as `exit/<error>`, where they are
+    separators.
     """
     text = JAVA_PACKAGE.sub("", _extract_json_log_message(message))
     for pattern in VARIABLE_PARTS:

@@ -29,7 +29,8 @@ BRACKETED_VALUE = re.compile(r"\w*\([^()]*\)|\[[^\]]*\]")
 VALUE_PATTERNS = (
     re.compile(r"'[^']*'|\"[^\"]*\"|\b[0-9a-f]{8,}\b"),  # This pattern matches a quoted string or a digest.
     re.compile(r"\b[a-z]+-?\d+\b|\b\d[\d,.]*"),  # This pattern matches a numbered name or a number.
-    # This pattern matches a list of values that are masked already, or an empty list.
+    # The patterns above replace each value with "#". This one matches a whole list such as "#, # and #", or "nobody"
+    # for an empty list, so that the length of the list does not matter either.
     re.compile(r"(?:#(?:,? and |, | )?)+(?=\W|$)|nobody"),
 )
 
@@ -58,17 +59,18 @@ def finding_signature(finding: Finding) -> str:
 
 
 def normalize_rule_name(rule: str) -> str:
-    """Returns one shared name for rules that the same bug tends to break.
+    """Returns a common name for related rules, so that one bug is not reported as several different failures.
 
-    For example, "prevote-quorum" becomes "vote-quorum".
+    For example, a bug in counting votes may break "prevote-quorum" in one run and "vote-quorum" in the next. Both
+    become "vote-quorum".
     """
     return CANONICAL_RULES.get(rule, rule)
 
 
 def mask_variable_parts(message: str) -> str:
     """Replaces the names, numbers and values in the message of an assertion with `#`, as they differ between runs."""
-    # A message from an earlier run may be masked already. Its `#` signs become "0", so that the patterns for numbers
-    # match them too.
+    # The message may already contain `#`, if it was stored by an earlier run. Turn both numbers and `#` into "0" first,
+    # so that such a message gives the same result as a fresh one.
     message = re.sub(r"[\d#]+", "0", message)
     while (shorter := BRACKETED_VALUE.sub("#", message)) != message:
         message = shorter

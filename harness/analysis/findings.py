@@ -26,11 +26,13 @@ EXIT_STATUS: dict[str, int] = {
     Outcome.INFRASTRUCTURE: 4,
 }
 INTERRUPTED_MESSAGE = "interrupted before the end"
-MISSED_UPDATE = "missed-update"  # Two transactions replaced the same version. Elle calls this a lost update.
+# This anomaly means that two transactions read the same version of a key and both updated it, so one missed the other's
+# update. The Elle checker calls it a "lost update", but here that name is reserved for data that the store has lost.
+MISSED_UPDATE = "missed-update"
 
-# A violation of these invariants is only a symptom of an earlier mistake. They are ordered from the closest to that
-# mistake to the most remote. Every other invariant catches the wrong step itself, and so says more about the root
-# cause.
+# These invariants break only as a consequence of an earlier mistake. For example, two leaders in one term (election
+# safety) may follow from a node that voted twice. All other invariants catch the mistake itself, so they say more about
+# the root cause. The list starts with the most direct consequence.
 DOWNSTREAM_INVARIANTS = (
     "leader-completeness",
     "log-matching",
@@ -79,9 +81,10 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def is_store_failure(self) -> bool:
-        """Returns whether this finding blames the store for a violation.
+        """Returns whether this finding reports something that the store has done wrong.
 
-        A note that the run had a fault which no store can survive does not count.
+        A `Check.CONTROL` finding has the outcome "violation" too, but is excluded. It only notes that the run had a
+        fault which no store can survive, such as a disk that ignores fsync.
         """
         return self.is_violation and self.check != Check.CONTROL
 
@@ -136,7 +139,7 @@ def extract_failures(findings: Iterable[Finding]) -> list[Failure]:
 
 
 def sort_root_causes_first(findings: Sequence[Finding]) -> list[Finding]:
-    """Sorts the violations from root causes to symptoms. Findings that are not violations keep their positions."""
+    """Reorders the violations so that likely root causes come before their symptoms. Other findings stay in place."""
     violations = iter(sorted((finding for finding in findings if finding.is_violation), key=_distance_from_root_cause))
     return [next(violations) if finding.is_violation else finding for finding in findings]
 

@@ -77,8 +77,8 @@ def _anomaly_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[
         return
     stale_indexes = stale_indexes or {first_index_by_rule.get(rules.STALE)}
     stale_reads = [served[index] for index in sorted(stale_indexes & served.keys())]
-    # Almost every bug also breaks the broad rules in `rules.GENERAL`. They are skipped here, because they do not point
-    # to a second bug.
+    # A second broken rule is reported only if it suggests a second bug. The rules in `rules.GENERAL` do not, because
+    # almost any lost or late update breaks them.
     other_rules = [rule for rule in verdict_by_rule if rule not in {main_rule, *rules.GENERAL}]
     if stale_reads:
         other_rules.append(rules.STALE)
@@ -90,7 +90,9 @@ def _anomaly_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[
 
 
 def _violated_rule(verdict: Verdict) -> str:
-    # Elle calls it a "lost update" if two transactions replace the same version. That is not a loss of stored data.
+    # The transaction checker (it sets `anomalies`) follows Elle, and says "lost update" when two transactions read the
+    # same version of a key and both update it. Rename that, so that it is not mistaken for data that the store has
+    # lost.
     if verdict.anomalies and verdict.rule == rules.LOST:
         return MISSED_UPDATE
     return verdict.rule or rules.NO_ORDER
@@ -114,10 +116,11 @@ def _verdicts_of_other_keys(log: RunLog, workload: str, consistency: str, verdic
 def _split_stale_reads_by_role(
     finding: Finding, stale_reads: list[ServedOperation], roles: NodeRoles
 ) -> Iterator[Finding]:
-    """Splits one stale-read finding into one finding per role of the serving node, such as follower or leader.
+    """Splits a stale-read finding into one finding for each role, such as follower, in which nodes served such reads.
 
-    Two roles share a finding if one bug probably explains both. The first finding keeps the checker's explanation, if
-    there is one. Each other finding quotes one stale read as an example.
+    Stale reads from different roles usually come from different bugs. Roles that one bug probably explains still share
+    a finding. The first finding keeps the checker's explanation, if there is one. Each other finding quotes one stale
+    read as an example.
     """
     read_roles = [roles.role_during(read.node, read.invocation["t"], read.end_ns) for read in stale_reads]
     for index, role in enumerate(deduplicate_roles_by_root_cause(read_roles or [UNKNOWN_ROLE])):

@@ -28,16 +28,16 @@ ANOMALY_PHRASES = (
     ("does not hold", "two clients saw different updates at the same place", "updates-diverged"),
     ("adds up to", "money was made or lost", "bank"),
     ("acknowledged append was lost", "an acknowledged update was lost", "lost-update"),
-    # Old releases wrote "may have been lost" if a read missed a register's update, and no later read showed whether the
-    # update was gone for good.
+    # Old releases wrote "may have been lost" if a read missed an update of a register, and no later read showed whether
+    # the update was lost or only late. That proves no more than a stale read, so it maps to "stale-read".
     ("may have been lost", "an acknowledged update was lost", "stale-read"),
     ("overwritten", "a stale read", "stale-read"),
     ("it lacks", "a stale read", "stale-read"),
     ("came after", "a stale read", "stale-read"),
 )
 RULE_BY_OLD_SIGNATURE = {signature: rule for _, signature, rule in reversed(ANOMALY_PHRASES)}
-# Maps a phrase in an old release's message to the current name of the cause that the phrase describes. This is needed
-# for invariants that different mistakes can break.
+# One invariant can be broken by different mistakes, called causes. Old releases described the cause only in the words
+# of their message. This maps a phrase from such a message to the current name of the cause.
 CAUSE_BY_PHRASE = {
     "must not count itself": "counts-itself",
     "one half of the joint": "one-half",
@@ -86,7 +86,9 @@ CAUSE_BY_PHRASE = {
     "knows to have lost its own": "follows",
     "and lost what was committed": "lost",
 }
-# For these rules, old releases used the cause alone as the failure signature, if the message named a cause.
+# An old signature has the form "<rule>: <text>". For these rules, the text may be a description of the cause and
+# nothing else. If such a text is not recognized, the signature must not be reduced to the bare rule, which would match
+# every cause.
 RULES_SIGNED_BY_CAUSE = {
     "commit-on-quorum",
     "configuration-in-force",
@@ -105,12 +107,14 @@ HISTORY_REASON = re.compile(
     re.DOTALL,
 )
 INVARIANT_REASON = re.compile(r"safety: (?P<rule>[a-z-]+): (?P<evidence>.*)", re.DOTALL)
-# Current signatures with these prefixes quote a node's output. They contain spaces, but are not old messages.
+# An old signature is recognized by its form: a name, a colon, and text with spaces. A current signature that quotes a
+# node's output can look the same, as in "etcd: log/disk is full". These prefixes after the colon show that it is
+# current, and needs no conversion.
 PREFIXES_THAT_QUOTE_NODES = ("assertion/", "exit/", "log/", "liveness/")
 RULE_NAME = re.compile(r"[a-z]+(?:-[a-z]+)*")
-NUMBER_OR_ELLIPSIS = re.compile(
-    r"[\d\u2026]+"
-)  # Old signatures had an ellipsis where `mask_variable_parts` now puts "#".
+# This pattern matches a number, or the ellipsis that old releases put in place of a variable value. Current signatures
+# have "#" for both.
+NUMBER_OR_ELLIPSIS = re.compile(r"[\d\u2026]+")
 # This pattern matches an old message that ends with its cause, in the form "a node ...: <cause>".
 MESSAGE_WITH_CAUSE = re.compile(r"a node.*: \w", re.DOTALL)
 
@@ -125,7 +129,8 @@ def load_stored_findings(result: Any) -> list[Finding]:
     findings = [
         finding if isinstance(finding, Finding) else msgspec.convert(finding, Finding) for finding in fields["findings"]
     ]
-    # Only recent releases write "client_errors" to run.json, and those already use the current rule names.
+    # The field "client_errors" was added to run.json after the rules had been renamed. So a file that has this field
+    # needs no conversion.
     if is_json and "client_errors" in fields:
         return findings
     return [_upgrade_lost_update_rule(finding) for finding in findings]
@@ -134,7 +139,8 @@ def load_stored_findings(result: Any) -> list[Finding]:
 def _upgrade_lost_update_rule(finding: Finding) -> Finding:
     """Renames an old "lost-update" finding to "missed-update" if it is about conflicting transactions.
 
-    Old releases used one name both for lost data and for two transactions that replaced the same version.
+    Old releases said "lost-update" both for lost data, and for two transactions that read the same version of a key and
+    both updated it. Only the second kind has evidence that starts with "Not ", as in "Not serializable".
     """
     if finding.rule == rules.LOST and finding.evidence.startswith("Not "):
         return msgspec.structs.replace(finding, rule=MISSED_UPDATE)

@@ -36,7 +36,8 @@ def findings_for_missing_final_reads(log: RunLog, exited_nodes: set[str]) -> lis
         return [Finding(Outcome.INFRASTRUCTURE, Check.INFRASTRUCTURE_ERROR, evidence=evidence)]
     unresponsive = {node for _, node in log.unresponsive_nodes}
     corrupted = corrupted_nodes(log)
-    # A corrupted disk explains only why that one node is silent. It does not explain keys that no node could read.
+    # A node whose disk was corrupted on purpose may stop responding. But the other nodes must still serve every key, so
+    # the corruption is no excuse if some key could not be read from any node.
     is_more_than_corruption = bool(log.unread_keys and unresponsive & corrupted)
     if unresponsive and unresponsive <= exited_nodes | corrupted and not is_more_than_corruption:
         return [
@@ -48,7 +49,9 @@ def findings_for_missing_final_reads(log: RunLog, exited_nodes: set[str]) -> lis
         return [_finding_with_logged_error(log, *culprit, is_proved=is_proved)]
     if is_proved:
         return [Finding(Outcome.VIOLATION, Check.LIVENESS, "reads", evidence=_describe_missing_reads(log))]
-    return []  # The run cannot pass without its final reads, so it ends as inconclusive even without a finding here.
+    # The store is not provably at fault, so report nothing. The run still cannot pass: successful final reads are a
+    # pass criterion, so it ends as inconclusive.
+    return []
 
 
 def _finding_with_logged_error(log: RunLog, node: str, error: str, *, is_proved: bool) -> Finding:
@@ -74,14 +77,19 @@ def _has_adapter_worked_before(log: RunLog) -> bool:
         final_read = WORKLOADS[workload].final
         if (workload, final_read) in succeeded:
             return True
-        # Some workloads read only at the end of a run. For them, any successful operation shows that the adapter works.
+        # A workload that reads only at the end of the run has no earlier read that could have succeeded. So accept any
+        # successful operation of that workload as proof that the adapter works.
         if final_read not in WORKLOADS[workload].kinds and any(name == workload for name, _ in succeeded):
             return True
     return False
 
 
 def _had_fair_chance_to_recover(log: RunLog) -> bool:
-    """Returns whether the store had every chance to recover: all faults healed, and nothing else went wrong."""
+    """Returns whether nothing but the store itself can explain why it does not respond at the end of the run.
+
+    The run must have completed with all faults healed, and without a node failure, an infrastructure error, or a long
+    stall of the harness.
+    """
     if not log.completed or log.interrupted or log.has_node_failure:
         return False
     if log.findings_of_checks(Check.INFRASTRUCTURE_ERROR) or log.worst_stall_ns >= MAX_HARNESS_STALL_NS:

@@ -101,7 +101,8 @@ def _exit_signature(node_exit: NodeExit) -> str:
     error, code = fields.get("first_error"), fields.get("code") or 0
     if error is not None and CRASH_LINE.search(error):
         return error_signature(error, fields.get("error_frame"))
-    # A process that was killed by a signal had no chance to log the reason.
+    # Identify the exit by its signal. A process that is killed by a signal cannot log why, so its last log lines would
+    # be unrelated.
     if code < 0 or code in SHELL_SIGNAL_EXIT_CODES:
         return f"signal {abs(code) % SHELL_SIGNAL_OFFSET}"
     if error is None or NETWORK_ERROR.search(error):
@@ -121,7 +122,8 @@ def _is_exit_caused_by_host(event: NodeEvent) -> bool:
     if event.fields.get("code") in SIGKILL_EXIT_CODES:
         return True
     lines = event.fields.get("last_lines", [])[-3:]
-    # A panic ends with its stack trace, and the error message is on its first line. So search that line too.
+    # The last lines are not enough after a panic, because they hold only the end of its stack trace. The error message
+    # is on the panic's first line, so search that line too.
     if CRASH_LINE.search(first_error := event.fields.get("first_error", "")):
         lines = [first_error, *lines]
     return any(HOST_ERROR.search(line) for line in lines)

@@ -58,7 +58,9 @@ MIN_RATE_SHARE_UNDER_FAULTS = 0.10
 MIN_READ_RATE_SHARE_IN_PARTITIONS = 0.05
 # After the leader is killed, a new election must follow. It may come up to this long after the killed node restarts.
 ELECTION_GRACE_NS = 3 * SECOND
-MAX_HARNESS_STALL_NS = 2 * SECOND  # If the harness itself was stalled this long, a slow store proves nothing.
+# If the harness itself could not run for this long, the test machine was overloaded. The store is then not blamed for
+# responding too late.
+MAX_HARNESS_STALL_NS = 2 * SECOND
 MAX_NAMED_KEYS = 5
 BEFORE_RUN_NS = -1
 
@@ -99,8 +101,8 @@ def _criteria_with_baseline(log: RunLog) -> list[PassCriterion]:
 
 def _criteria_without_baseline(log: RunLog) -> list[PassCriterion]:
     criteria = [*_workload_success_criteria(log), *_unscheduled_type_criteria(log).values()]
-    # With `--faults chaos`, faults overlap. A fault may do nothing because another fault keeps its targets down. Such a
-    # fault is not required to recover.
+    # With `--faults chaos`, faults overlap, so a fault may find that another fault has already taken down all its
+    # targets. It then does nothing, and there is nothing for the cluster to recover from.
     without_live_targets = {step.fault for step in log.fault_steps if step.evidence.get("targets_down")}
     for fault in started_faults(log):
         if fault.id not in without_live_targets:
@@ -164,9 +166,9 @@ def _unscheduled_type_criteria(log: RunLog) -> dict[str, PassCriterion]:
 
 
 def _started_type_criteria(log: RunLog) -> dict[str, PassCriterion]:
-    """Requires that at least one fault of each type has started.
+    """Requires that at least one scheduled fault of each type has started.
 
-    A criterion is returned only for types that have a fault which never started.
+    To keep the report short, a type gets no criterion if all of its faults have started.
     """
     started_ids = {fault.id for fault in started_faults(log)}
     missed_by_type: dict[str, list[Fault]] = {}
@@ -260,11 +262,12 @@ def _baseline_load_criteria(log: RunLog) -> list[PassCriterion]:
 def _criteria_for_load_under_faults(log: RunLog) -> Iterator[tuple[PassCriterion, bool]]:
     """Requires enough successes of each kind of operation while faults are injected.
 
-    Yields (criterion, is_final), where `is_final` means that extending the run cannot change the result.
+    Yields (criterion, is_final). A run that misses a criterion may be extended, and `is_final` says that this would not
+    help.
 
-    A frequent kind must reach a share of its fault-free rate during the planned faults. That result is final, because a
-    store that rejected its clients then cannot make up for it later. A rare kind needs only a few successes, and may
-    collect them during an extension of the run.
+    A kind that succeeded often before the first fault must keep a share of that rate during the planned faults. That
+    result is final, because a store that rejected its clients then cannot make up for it later. A kind that rarely
+    succeeds needs only a few successes, and those during an extension count too.
     """
     planned_end_ns = log.planned_faults_end_ns or log.faults_end_ns
     planned_duration_ns = max(0, planned_end_ns - log.baseline_end_ns)
@@ -273,8 +276,8 @@ def _criteria_for_load_under_faults(log: RunLog) -> Iterator[tuple[PassCriterion
     under_all_faults = _count_successes(log, log.baseline_end_ns, log.faults_end_ns)
     for kind in log.operation_kinds:
         share = round(MIN_RATE_SHARE_UNDER_FAULTS * in_baseline[kind] * planned_duration_ns / log.baseline_end_ns)
-        # When two builds are compared, the clients run at full speed until the first fault. That rate is too high to
-        # derive the required number of successes from it.
+        # `plan.side` is set when two builds are compared. The clients then run without a rate limit until the first
+        # fault. A share of that peak rate would be too much to require, so the fixed minimum applies instead.
         is_frequent = share > MIN_SUCCESSES_PER_KIND and not log.plan.side
         if is_frequent:
             minimum, count = share, under_planned_faults[kind]
@@ -283,7 +286,8 @@ def _criteria_for_load_under_faults(log: RunLog) -> Iterator[tuple[PassCriterion
         if count >= minimum:
             advice = ""
         elif is_frequent:
-            # More load would not help, because the required number of successes grows with the load.
+            # The minimum is a share of the successes before the first fault. More load would raise the minimum too, so
+            # advise fewer faults instead.
             advice = ADVICE_FEWER_FAULTS
         else:
             advice = _advise_on_load(log, kind, log.baseline_end_ns, log.faults_end_ns)
@@ -335,7 +339,8 @@ def _partition_read_criteria(log: RunLog) -> list[PassCriterion]:
         return []
     functions = {f for _, f in log.operation_kinds}
     if "read" in functions:
-        functions = {"read"}  # Count only reads. If no workload has reads, `functions` keeps all kinds of operations.
+        # Count only reads. If the workloads have no reads at all, any successful operation counts instead.
+        functions = {"read"}
     read_times = sorted(end_ns for end_ns, _, f, type_ in log.completions if f in functions and type_ == "ok")
     baseline_count = bisect_right(read_times, log.baseline_end_ns)
     duration_ns = sum(end_ns - start_ns for start_ns, end_ns in periods)
@@ -406,8 +411,9 @@ def _can_replace_leader(plan: Plan) -> bool:
 def _election_criteria(log: RunLog) -> list[PassCriterion]:
     """Requires that at least half of the leader kills were followed by an election in a later term.
 
-    A kill that waited in vain for its trigger event is ignored. A kill with a fixed time is considered even if it never
-    started. Otherwise a very slow run could pass without ever having replaced a leader.
+    A kill may never start, because the run ends first. If it was waiting for an event, it is ignored. If it had a fixed
+    time, the run still needs at least one election after a kill. Otherwise a very slow run could pass without ever
+    having replaced a leader.
     """
     started_ids = {fault.id for fault in started_faults(log)}
     kills = [
@@ -440,7 +446,9 @@ def _has_kill_forced_election(fault: Fault, log: RunLog) -> bool | None:
         return None
     old_term, old_leader = log.leader_before(kill.at)
     if old_leader not in kill.resolved.get("nodes", ()):
-        return None  # The fault killed a node other than the leader, because the leader was already down.
+        # The fault was aimed at the leader but killed another node, because the leader was already down. No election
+        # has to follow.
+        return None
     if FaultPhase.HEALED in steps:
         end_ns = steps[FaultPhase.HEALED].at
     elif isinstance(fault.until, Trigger):
@@ -452,7 +460,10 @@ def _has_kill_forced_election(fault: Fault, log: RunLog) -> bool | None:
 
 
 def _failover_criteria(log: RunLog) -> list[PassCriterion]:
-    """Requires that a new leader was elected while the old one was isolated. Only that can expose a split brain."""
+    """Requires that at least once, a new leader was elected while the old one was paused or partitioned away.
+
+    Only then can two nodes both believe that they lead, so a run without this has not tested for a split brain.
+    """
     if not _can_replace_leader(log.plan) or not any(map(isolates_leader, log.schedule)):
         return []
     absences = [

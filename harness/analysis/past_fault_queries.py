@@ -23,7 +23,8 @@ from splitbrain.harness.util.units import SECOND
 
 EXCUSING_FAULT_TYPES = MEMBERSHIP_FAULT_TYPES | {CLOCK.name}
 """A correct node may exit under these faults: it was removed from the cluster, or it cannot trust its clock."""
-# A node may still exit this long after a fault has ended, because correcting a wrong clock also makes the clock jump.
+# A node that exits up to this long after a fault has ended is still excused by that fault. For example, healing a clock
+# fault sets the clock back to the right time, and that jump can make a node exit too.
 EXCUSE_GRACE_NS = 2 * SECOND
 NEVER_INSTALLED_PHASES = frozenset({FaultPhase.NOT_REACHED, FaultPhase.UNSUPPORTED, FaultPhase.FAILED})
 MAX_NAMED_FAULTS = 3
@@ -54,8 +55,8 @@ def _can_excuse_exit(fault: Fault, steps: list[FaultProgress], node: str) -> boo
         return fault.family in EXCUSING_FAULT_TYPES and any(_step_targets_node(step, node) for step in steps)
     if not steps or fault.kind not in COMPOUND_FAULTS:
         return False
-    # A compound fault combines several faults and picks their targets as it runs. So it can excuse the exit of any
-    # node.
+    # A compound fault is a sequence of several faults, which picks its target nodes as it runs. Any node may have been
+    # hit, so only the types of those faults are checked here, and not `node`.
     return not EXCUSING_FAULT_TYPES.isdisjoint(COMPOUND_FAULTS[fault.kind].fault_types)
 
 
@@ -100,7 +101,8 @@ def describe_lost_data(log: RunLog, node: str, at_ns: int) -> list[str]:
         and step.at <= at_ns
         and _step_targets_node(step, node)
     ]
-    # One fault may cut the power again while the node recovers, so all power cuts of the last fault are included.
+    # One fault may cut the power several times, for example again while the node restarts. So collect the lost files
+    # from all power cuts of the last fault.
     losses = [_data_lost_by_node(step, node) for step in kills if step.fault == kills[-1].fault]
     paths = sorted({path for loss in losses for path in loss.get("paths", ())})
     if not paths:

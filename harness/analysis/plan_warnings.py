@@ -15,7 +15,8 @@ from splitbrain.harness.faults.kill import KILL
 from splitbrain.harness.faults.schedule import generate_schedule
 from splitbrain.harness.util.text import join_with_and
 
-# About one in this many operations is a successful compare-and-set, which is the rarest kind of success.
+# The kind of operation that succeeds least often is the compare-and-set. It takes about this many operations of all
+# kinds to get one successful compare-and-set.
 OPERATIONS_PER_RAREST_SUCCESS = 10
 
 
@@ -39,8 +40,8 @@ def plan_warnings(plan: Plan, faults: Iterable[Fault]) -> Iterator[str]:
             f" use --time {min_seconds} or longer"
         )
 
-    # To pass, each kind of operation must succeed before the faults and again during them: hence the factor 2. The
-    # check below allows twice the planned duration, because a run can be extended that far.
+    # To pass, each kind of operation must succeed often enough in two periods: before the faults and during them. That
+    # is the first factor 2. The second is there because a run can be extended to twice its planned duration.
     needed_operations = 2 * MIN_SUCCESSES_PER_KIND * OPERATIONS_PER_RAREST_SUCCESS * len(plan.workloads)
     if plan.rate and plan.rate * 2 * plan.seconds < needed_operations:
         min_rate = math.ceil(needed_operations / plan.seconds)

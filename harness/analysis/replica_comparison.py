@@ -21,7 +21,9 @@ from splitbrain.harness.util.units import SECOND
 # Replicas count as stuck only if this many comparisons show the same difference. Elapsed time alone is not enough,
 # because the test machine itself may have stalled.
 MIN_STABLE_ROUNDS = 3
-MAX_RECOVERY_TIMEOUTS = 3  # Replicas that keep changing for this many recovery timeouts are left undecided.
+# The recovery timeout is the time that a store gets to recover after the faults. If the replicas are still changing
+# after this many times that timeout, the comparison gives up without a verdict.
+MAX_RECOVERY_TIMEOUTS = 3
 UNREADABLE_REPLICA_TIMEOUT_NS = 3 * SECOND
 MAX_VALUE_LENGTH = 80
 
@@ -41,7 +43,11 @@ def select_nodes_to_compare(log: RunLog, unhealed: Collection[str]) -> list[str]
 
 
 class ReplicaComparison:
-    """Compares the replicas in rounds. The caller lets time pass between the rounds."""
+    """Checks whether the replicas end up with the same data, by reading and comparing them repeatedly.
+
+    The caller calls `run_round` until `summary` is set, and waits between the calls so that lagging replicas can catch
+    up.
+    """
 
     def __init__(
         self,
@@ -83,17 +89,22 @@ class ReplicaComparison:
             self.summary = "the replicas could not be compared, because they kept changing"
 
     def _is_differing_replica_unreadable(self, states: Mapping[str, Mapping[str, Any]], now_ns: int) -> bool:
-        """Returns whether to skip this comparison, because a replica that differed earlier cannot be read right now."""
+        """Returns whether to skip this round, because a replica from an earlier difference cannot be read right now.
+
+        Without that replica, the others might agree, and the difference would wrongly seem to be gone. Rounds are
+        skipped for at most the recovery timeout.
+        """
         compared = {node for values in self._differences.values() for node in values}
         if compared <= states.keys():
             self._all_read_ns = now_ns
         return not compared <= states.keys() and now_ns - self._all_read_ns < self._recovery_ns
 
     def _contains_client_keys(self, states: Mapping[str, Mapping[str, Any]]) -> bool:
-        """Returns whether the replicas' data has a key that the clients used. The store may have added a prefix to it.
+        """Returns whether the replicas' states look like stored data, because they contain a key that the clients used.
 
-        This guards against older adapters, whose `local_state` may return a node's status instead of its data. Statuses
-        must not be compared.
+        Older adapters may return a node's status from `local_state` instead of its data. Statuses differ between
+        healthy nodes, so they must not be compared. A substring match is enough, because the store may add a prefix to
+        keys.
         """
         return any(used in key for state in states.values() for key in state for used in self._used_keys)
 

@@ -24,10 +24,12 @@ from splitbrain.harness.faults.force_snapshot import SHORT_LOG_LIMITS, SNAPSHOT
 
 MIN_RUN_SECONDS = 120.0  # A shorter run says nothing about growth.
 MIN_SAMPLES_PER_THIRD_OF_RUN = 10
-# The memory samples of a single process are split into thirds, and each third needs this many samples. The number is
-# low, because under frequent kills a process rarely lives longer than half a minute.
+# To find a leak within one process, its lifetime is split into thirds, whose memory usage is compared. Each third needs
+# this many samples. The number is low, because under frequent kills a process rarely lives longer than half a minute.
 MIN_SAMPLES_PER_THIRD_OF_PROCESS = 8
-MAX_MEMORY_GROWTH = 0.10  # The median memory may grow a little, because the clients keep adding data.
+# A node's median memory usage may grow by this fraction without counting as a leak, because the clients keep adding
+# data.
+MAX_MEMORY_GROWTH = 0.10
 # Disk usage may grow by this fraction in the last third of a run. A leak at a steady rate would add 50 % there.
 MAX_DISK_GROWTH = 0.25
 SLACK_BYTES = 2 * SHORT_LOG_LIMITS["segment_bytes"]  # Logs are compacted in whole segments, so their size fluctuates.

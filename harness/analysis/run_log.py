@@ -33,7 +33,7 @@ RECENT_COMPLETIONS = 10_000
 
 
 class NodeExit(msgspec.Struct, frozen=True):
-    """An exit of a node that no fault has caused, after which the node was restarted."""
+    """An unexpected exit of a node, meaning that no fault killed it. The harness restarted the node afterwards."""
 
     at_ns: int
     fields: dict[str, Any]  # `fields` holds the fields of the `process-exited` event.
@@ -42,8 +42,8 @@ class NodeExit(msgspec.Struct, frozen=True):
 class NodeLogs(msgspec.Struct, frozen=True):
     """The output of real nodes at the end of a run, and the adapter's rules for finding errors in it."""
 
-    # For each node, the parts of its output to search for errors. Parts written during a fault that can make a correct
-    # node log errors are left out.
+    # For each node, the parts of its output to search for errors. Some faults, such as a failing disk, make even a
+    # correct node log errors. Output from the time of such a fault is left out.
     spans: dict[str, list[OutputSpan]]
     # The end of the run on the cluster's clock. Unlike most times, it is not relative to the start of the run.
     end_ns: int
@@ -62,7 +62,9 @@ class RunLog(msgspec.Struct):
     # The clients run without any faults until this time. With `--faults chaos` there is no such period, and this is 0.
     baseline_end_ns: int
     faults_end_ns: int
-    planned_faults_end_ns: int = 0  # If the run was extended with extra faults, this is the original `faults_end_ns`.
+    # A run that has tested too little may be extended with extra faults, which moves `faults_end_ns`. This field then
+    # keeps the original value. It is 0 if the run was not extended.
+    planned_faults_end_ns: int = 0
     fault_types: tuple[str, ...] = ()  # A pass requires a fault of each of these types.
     # The fault types that `--faults chaos` has left out, because they do not work on this machine.
     unsupported_fault_types: tuple[str, ...] = ()
@@ -76,14 +78,15 @@ class RunLog(msgspec.Struct):
     unread_keys: list[str] = []  # No node has served the final read of these keys.
     # An entry (workload, node) means that the node served no final read of that workload.
     unresponsive_nodes: list[tuple[str, str]] = []
-    # The exception that the adapter raised, if bugs in the adapter made all of the missing final reads fail.
+    # Set if every failed read at the end of the run failed because of a bug in the adapter, rather than in the store.
+    # It holds the adapter's exception.
     final_adapter_error: str | None = None
 
     # The following fields record the faults.
     fault_steps: list[FaultProgress] = []
     faults_delayed: bool = False  # Whether any fault was delayed to let the cluster recover.
     crash_visits: list[CrashAttempt] = []
-    # The file system calls at which the store can be crashed, including those that earlier runs have discovered.
+    # The file system calls of the store at which a `crash` fault can kill a node. Some may be known from earlier runs.
     crash_points: list[PointSummary] = []
 
     # The following fields record what happened to the nodes.
@@ -106,7 +109,8 @@ class RunLog(msgspec.Struct):
     completed: bool = False  # Whether the main loop has gone through all of its phases.
     extended_ns: int = 0  # How much longer than planned the clients ran, in order to meet the pass criteria.
     extended_for: list[str] = []  # `extended_for` holds the names of the pass criteria for which the run was extended.
-    worst_stall_ns: int = 0  # `worst_stall_ns` is the longest time by which the harness itself was late.
+    # The longest time by which the harness woke up later than it had planned, for example on an overloaded machine.
+    worst_stall_ns: int = 0
     simulated_ns: int = 0  # `simulated_ns` is the virtual time that a simulated run took.
     trace_hash: str = ""  # `trace_hash` is a digest of all events of a simulated run.
 
@@ -125,9 +129,10 @@ class RunLog(msgspec.Struct):
 
     @property
     def time_scale(self) -> float:
-        """Returns the factor by which timeouts grow for a slow store.
+        """Returns the factor by which timeouts are multiplied for a slow store. It is at least 1.
 
-        The adapter may declare the factor. Otherwise it is the longest failover that was measured, in seconds.
+        The adapter may declare the factor. Otherwise it is derived from the slowest replacement of a leader in this
+        run: if that took 4 seconds, the factor is 4.
         """
         if self.plan.time_scale != 1:
             return max(1.0, self.plan.time_scale)
@@ -155,7 +160,7 @@ class RunLog(msgspec.Struct):
         return {step.phase: step for step in self.fault_steps if step.fault == fault_id}
 
     def crash_looping_nodes(self, since_ns: int) -> set[str]:
-        """Returns the nodes that have crashed repeatedly since `since_ns`. These crashes are violations already."""
+        """Returns the nodes that have crashed at least `CRASH_LOOP_EXITS` times since `since_ns`."""
         return {
             node
             for node, times in self.crash_times.items()
@@ -173,8 +178,9 @@ class RunLog(msgspec.Struct):
 def create_run_log(plan: Plan, faults: tuple[Fault, ...], periods: tuple[int, int, int] = (0, 0, 0)) -> RunLog:
     """Creates the empty log of a new run.
 
-    `periods` holds three times: the end of the fault-free start, the end of the faults, and the planned end of the
-    faults. A 0 selects the default. A replay passes them if the original run was extended.
+    `periods` lets a replay copy the timing of an original run that was extended with extra faults. It holds three
+    times: when the faults begin, when they end, and when they were planned to end before the extension. A 0 selects the
+    default.
     """
     baseline_end_ns, faults_end_ns, planned_faults_end_ns = periods
     if CHAOS in plan.faults:
@@ -237,7 +243,8 @@ def find_last_crash_fault(log: RunLog, node: str, until_ns: float = math.inf) ->
 def has_served_since_last_heal(log: RunLog, now_ns: int, grace_ns: int = 0) -> bool:
     """Returns whether any operation has succeeded since the last fault was healed.
 
-    For the first `grace_ns` after that heal, the result is always True.
+    The store gets `grace_ns` after that heal to recover. Until that time has passed, the result is True even without a
+    success.
     """
     last_heal_ns = max((step.at for step in log.fault_steps if step.phase == FaultPhase.HEALED), default=0)
     recent_completions = log.completions[-RECENT_COMPLETIONS:]
@@ -292,7 +299,7 @@ def is_membership_restored(log: RunLog) -> bool:
 
 
 def phases_by_fault(log: RunLog) -> dict[str, set[FaultPhase]]:
-    """Returns the phases that each fault has reached, by fault id."""
+    """Maps each fault's id to the phases that it has gone through, such as "took effect" and "healed"."""
     phases: dict[str, set[FaultPhase]] = {}
     for step in log.fault_steps:
         phases.setdefault(step.fault, set()).add(step.phase)

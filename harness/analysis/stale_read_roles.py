@@ -25,7 +25,9 @@ RESTARTED = "restarted"
 FOLLOWER = "follower"
 UNKNOWN_ROLE = ""
 
-ELECTION_REPORT_DELAY_NS = 500 * MILLISECOND  # A store that is polled for its leader may report an election this late.
+# For some stores, the harness learns of an election only by asking the nodes periodically who leads. The recorded time
+# of an election can then be this much too late.
+ELECTION_REPORT_DELAY_NS = 500 * MILLISECOND
 CATCH_UP_AFTER_RESTART_NS = 2 * SECOND
 EXPLAINED_ROLES = {
     UNKNOWN_ROLE: {RESTARTED},

@@ -45,11 +45,13 @@ def has_scripted_faults(scenario: Scenario) -> bool:
 
 
 def adapt_scripted_faults_for_replay(scenario: Scenario, reached_fault_ids: Collection[str]) -> Scenario:
-    """Adapts a scenario with scripted faults (which take several steps and never overlap) for a replay.
+    """Adapts a scenario for a replay if it has scripted faults, which take several steps and never overlap.
 
-    Faults that never started in the original run are dropped. They have not chosen where to crash the node, so a faster
-    replay would test something new with them. The recorded operations are dropped too, because they pause wherever the
-    original run had an outage.
+    Faults that never started in the original run are dropped. A fault chooses where to crash the node only when it
+    starts, so a faster replay that reached them would test something new.
+
+    The recorded client operations are dropped too, and the clients generate new ones. The recording has gaps wherever
+    the original cluster was unavailable, and the replay's outages will come at other times.
     """
     plan = scenario.plan
     baseline_end_ns = scenario.periods[0] or plan.baseline_ns
@@ -58,17 +60,20 @@ def adapt_scripted_faults_for_replay(scenario: Scenario, reached_fault_ids: Coll
     faults = remove_dangling_references(reached_faults, faults_end_ns)
     last_start_ns = max((fault.at for fault in faults if isinstance(fault.at, int)), default=0)
     faults_end_ns = max(faults_end_ns, last_start_ns + extra_run_time_for_slow_faults_ns(faults))
-    # Compute a new duration. The original run may have been much longer than needed, because its last fault may have
-    # waited for a node that could not start.
+    # Derive the duration from the faults instead of keeping the original one. The original run may have been far too
+    # long, if its last fault kept waiting for a node that could not start.
     plan = replace(plan, seconds=round((faults_end_ns + LOAD_AFTER_FAULTS_NS) / SECOND, 1))
-    # The values are the end of the fault-free start, the end of the faults, and the planned end of the faults. If the
-    # planned end is set, the run is never extended with new faults.
+    # These are the times at which the faults begin, end, and were planned to end. Setting the third one marks the run
+    # as already extended, which keeps the replay from adding faults of its own.
     periods = baseline_end_ns, faults_end_ns, faults_end_ns
     return replace(scenario, plan=plan, faults=faults, operations=None, periods=periods)
 
 
 def extra_run_time_for_slow_faults_ns(faults: Sequence[Fault]) -> int:
-    """Returns how much longer a run must be, so that its last fault still starts if earlier faults run slowly."""
+    """Returns the time to add to a run, so that its last fault can start even if the earlier faults take longer.
+
+    Scripted faults never overlap, so each slow one delays all faults after it.
+    """
     all_but_last = sorted(filter(has_fixed_times, faults), key=scheduled_start_time_ns)[:-1]
     exclusive_ns = sum(
         scheduled_end_time_ns(fault) - scheduled_start_time_ns(fault)
@@ -110,7 +115,8 @@ def generate_simpler_crash_faults(fault: Fault) -> Iterator[Fault]:
     if fault.family != CRASH.name:
         return
     first_crash_only = _override_active_parameters(fault, SINGLE_CRASH_PARAMETERS)
-    # Each variant keeps one crash. Remove the first crash's parameters, so that other crashes do not inherit them.
+    # The fault's top-level parameters also describe its first crash. Remove those, or else a variant that keeps only a
+    # later crash would inherit them.
     shared_parameters = {
         name: value for name, value in first_crash_only.parameters.items() if name not in Crash.__struct_fields__
     }
@@ -128,7 +134,7 @@ def generate_simpler_crash_faults(fault: Fault) -> Iterator[Fault]:
 
 
 def split_maintenance_fault_by_action(fault: Fault, actions: Sequence[str]) -> Iterator[Fault]:
-    """Yields a copy of a maintenance fault for each of `actions`. Each copy performs only that one action."""
+    """Yields simpler variants of a `maintenance` fault, each limited to one of the maintenance `actions`."""
     if fault.family == MAINTENANCE.name and "action" not in fault.parameters:
         for action in actions:
             yield replace(fault, parameters={**fault.parameters, "action": action})

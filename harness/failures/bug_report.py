@@ -83,7 +83,10 @@ def write_bug_report(scenario: Scenario, failed_run: Path, folder: Path | None) 
 
 
 def _make_folder_name(store: str, violation: Finding) -> str:
-    """Returns a name such as etcd-lost-update. The rule of a finding may be a long error message of the store."""
+    """Returns a folder name such as "etcd-lost-update", made of the store's name and the violated rule.
+
+    The name is sanitized and shortened, because the rule can be a whole error message from the store.
+    """
     name = re.sub(r"[^\w.-]+", "-", f"{store}-{violation.rule or violation.check}")
     return name[:MAX_FOLDER_NAME_LENGTH].rstrip("-.")
 

@@ -39,8 +39,8 @@ from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.units import MILLISECOND
 
 MEASUREMENT_SALTS = range(1, 21)
-# How long a restarted node takes to accept connections, by type of cluster. The values are the medians of 412 local and
-# 34 Docker restarts on a busy 2-core machine.
+# How long a restarted node takes to accept connections, as a local process and in Docker. Each value is a measured
+# median (of 412 and of 34 restarts) on a busy 2-core machine.
 NODE_START_NS = {"local": 600 * MILLISECOND, "docker": 2_700 * MILLISECOND}
 # An exported run lasts this much longer than the simulated one, because real nodes are slower.
 EXTRA_RUN_SECONDS = {"local": 2.0, "docker": 5.0}
@@ -100,10 +100,11 @@ def export_scenario(scenario: Scenario, cluster: str, progress: ProgressReporter
 
 
 def make_simulation_resemble_real_cluster(scenario: Scenario, cluster: str, faults: tuple[Fault, ...]) -> Scenario:
-    """Returns a copy of the scenario whose simulation resembles a real cluster: a fast, ordered network, slow starts.
+    """Returns a copy of the scenario that is simulated under conditions like those of a real cluster.
 
-    As on a real cluster, only the history and the nodes' event logs are checked. The nodes keep their Raft settings.
-    `faults` must already be translated with `translate_faults`.
+    The network is fast and keeps messages in order, and nodes are slow to start. Only the history and the nodes' event
+    logs are checked, because a real cluster offers nothing else. The nodes keep their Raft settings. `faults` must
+    already be translated with `translate_faults`.
     """
     host = HostConditions(start=NODE_START_NS[cluster])
     conditions = Conditions(scenario.conditions.limits, NetworkConditions(), DiskConditions(), host)
@@ -144,9 +145,10 @@ def _find_failing_salt(scenario: Scenario, failure: Failure) -> Scenario | None:
 
 
 def measure_failure_rate(scenario: Scenario, failure: Failure) -> FailureRate:
-    """Simulates the scenario with several timing seeds, and counts the runs that reproduce the failure.
+    """Simulates the scenario repeatedly with different random timing, and counts the runs that reproduce the failure.
 
-    A run also counts if it shows the symptom that the same bug would have on a real cluster.
+    Some failures can be seen only inside the simulator. So a run also counts if it shows what the same bug would cause
+    on a real cluster, such as an invalid history.
     """
     variants = (replace_scenario_fields(scenario, salt=salt) for salt in MEASUREMENT_SALTS)
     failed = sum(is_failure_reproduced(failure, _simulate_for_failures(variant)) for variant in variants)

@@ -34,7 +34,8 @@ TRIGGER_KIND_BY_HISTORY_TYPE = {"invoke": "op-invoked", "ok": "op-ok"}
 # An event gains this much importance if it mentions a node, term or index that the violation also mentions.
 SHARED_NODE_BONUS = 12
 SHARED_NUMBER_BONUS = 10
-# A leader's append gains this much importance, because it creates new entries, while a follower only copies them.
+# The summary has room only for the most important events. An append by a leader gets this much extra importance,
+# because it creates new entries, while a follower only copies them.
 LEADER_APPEND_BONUS = 8
 
 # Events with the same timestamp are listed in this order.
@@ -78,7 +79,8 @@ def simulate_with_events(scenario: Scenario) -> TracedSimulation:
     lines: list[bytes] = []
     run = simulate(scenario, save_events=lambda _, text: lines.extend(text.splitlines()))
     events = [msgspec.json.decode(line) for line in lines]
-    # The run's clock starts at the first election, but the nodes' clocks start earlier.
+    # The nodes' timestamps count from their start, but a run's time 0 is the first election. Shift the events so that
+    # they line up with the history and the faults.
     start_ns = min((event["t"] for event in events if event["kind"] == "leader-elected"), default=0)
     for event in events:
         event["t"] -= start_ns

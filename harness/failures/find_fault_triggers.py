@@ -38,7 +38,10 @@ class _ObservedFault(NamedTuple):
 
 
 class _NodeEventTriggers(NamedTuple):
-    """Holds two triggers for the same event, such as "the 1st election of n2" and "the 3rd election of any node"."""
+    """Holds two ways to make a fault wait for the same event.
+
+    For example, one election can be both "the 1st election that n2 wins" and "the 3rd election that any node wins".
+    """
 
     on_that_node: Trigger
     on_any_node: Trigger
@@ -82,7 +85,8 @@ def _generate_starts_with_targets(
     targets = _replace_actor_target(fault, observed, simulation)
     if triggers := _find_node_event_triggers(observed.start_ns, observed.nodes, simulation):
         if targets and set(targets) <= {triggers.on_that_node.node, "leader"}:
-            # In another run, the event may happen on another node. The target "actor" selects whichever node that is.
+            # The fault hit the node on which the event happened. In another run, that may be a different node. So aim
+            # the fault at "actor", which stands for the node whose event fires the trigger.
             yield triggers.on_any_node, ("actor",)
         yield triggers.on_that_node, targets
     for trigger in _generate_operation_triggers(observed.start_ns, simulation):
@@ -101,9 +105,10 @@ def _generate_end_triggers(fault: Fault, observed: _ObservedFault, simulation: T
 
 
 def _replace_actor_target(fault: Fault, observed: _ObservedFault, simulation: TracedSimulation) -> tuple[str, ...]:
-    """Returns the fault's targets in a form that does not depend on its trigger.
+    """Returns targets that make the fault hit the same nodes even if it gets another trigger.
 
-    The target "actor" means the node whose event fired the trigger. It is replaced with "leader" or with node names.
+    The target "actor" stands for the node whose event fired the trigger, so it would change with the trigger. It is
+    replaced with "leader" if the fault hit the leader, and otherwise with the names of the nodes that it hit.
     """
     if "actor" not in fault.targets:
         return fault.targets

@@ -186,7 +186,8 @@ def replay_on_real_cluster(
         progress.print_message(f"left out: {message}")
     plan = scenario.plan
     if CHAOS not in plan.faults:
-        # Omitted fault types are removed from the plan, so that the cluster does not have to support them.
+        # The faults that this cluster cannot run were left out above. Remove their types from the plan too, because the
+        # cluster must support every type that the plan names.
         remaining_types = {fault.family for fault in schedule.faults}
         fault_names = tuple(name for name in plan.faults if parse_fault_type_from_name(name) in remaining_types)
         plan = msgspec.structs.replace(plan, faults=fault_names)
@@ -240,7 +241,11 @@ def format_command_to_repeat_run(plan: Plan, run_folder: Path, original_command:
 
 
 def _collect_failures(result: RunResult) -> list[Failure]:
-    """Returns the failures of a run. An error that made a node exit is listed both as an exit and as a logged error."""
+    """Returns the failures of a run, for comparison with the expected failure.
+
+    An error that made a node exit is listed twice: as an exit, and as a logged error. The same bug can show up in
+    either way, so both must match.
+    """
     error_signatures = filter(None, map(node_error_signature, result.findings))
     return [*extract_failures(result.findings), *(Failure(Check.LOG, signature) for signature in error_signatures)]
 

@@ -82,7 +82,7 @@ def decode_json_file(path: Path, expected_type: type[Decoded]) -> Decoded:
 
 
 def _read_reached_faults(run_folder: Path) -> set[str]:
-    """Returns the ids of the faults that a run has begun to inject. Faults that it gave up early are left out."""
+    """Returns the ids of the faults that the run started to inject, except those later marked as "not reached"."""
     steps = read_json_lines(run_folder / "faults.jsonl")
     requested_ids = {step["fault"] for step in steps if step["phase"] == FaultPhase.REQUESTED}
     return requested_ids - {step["fault"] for step in steps if step["phase"] == FaultPhase.NOT_REACHED}
@@ -99,7 +99,8 @@ def _rebuild_scenario_from_run(run_folder: Path, metadata: dict[str, Any]) -> Sc
     faults = decode_json_file(run_folder / "schedule.json", tuple[Fault, ...])
     scenario = Scenario(plan, Conditions(), faults, planned_ops_from_events(history), failure=failure)
     validate_scenario(scenario, str(run_folder))
-    # The nodes' Raft settings follow from the plan alone, so they can be generated again.
+    # The run's files do not store the nodes' Raft settings. But those are derived from the plan deterministically, so
+    # generating them again gives the same values.
     return replace_scenario_fields(scenario, conditions=generate_scenario(plan).conditions)
 
 

@@ -30,7 +30,8 @@ class AcceptanceRule:
     def next_salts(self) -> Sequence[int]:
         """Returns the timing seeds to simulate next. An empty result means that the decision is made.
 
-        To avoid needless simulations, it returns only one seed for each failure that is still needed.
+        It returns as few seeds as could possibly be enough. For example, if 7 failures are required and 5 have been
+        seen, it returns 2 seeds.
         """
         for rate in self._required_rates:
             missing_failures = rate.failed - self._failure_count
@@ -53,7 +54,7 @@ class AcceptanceRule:
     def is_accepted(self) -> bool:
         """Returns whether the scenario has failed often enough. Call this only after `next_salts` returns nothing.
 
-        It is enough to check the largest required number of failures. A scenario that misses a smaller one is not
-        simulated any further, so it misses the largest one too.
+        Only the largest requirement is checked. For example, with "7 of 12" and "20 of 36", simulation stops as soon as
+        7 of 12 is out of reach. So a scenario with 20 failures has met both.
         """
         return self._failure_count >= max((rate.failed for rate in self._required_rates), default=0)

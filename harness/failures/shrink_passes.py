@@ -35,7 +35,8 @@ IMPAIRMENT_PARAMETERS = ("loss", "double", "late", "jitter_ms")
 MULTI_NODE_TARGETS = frozenset({"minority", "majority", "all", "followers"})
 SINGLE_NODE_TARGETS = ("one", "leader")
 
-# The kinds of events that can start a fault. Rare kinds are tried first, because they explain a failure best.
+# The kinds of events that can start a fault, rarest first. They are tried in this order, because "after the 2nd
+# election" tells a reader more about a failure than "after the 93rd append".
 TRIGGER_EVENT_KINDS = (
     *("leader-elected", "resigned", "started", "cut", "vote-granted"),
     *("committed", "appended", "op-ok", "op-invoked"),
@@ -91,9 +92,9 @@ def prune_unused_scenario_data(scenario: Scenario) -> Scenario:
 
 
 def _renumber_workers(scenario: Scenario, node_index_by_worker: dict[int, int]) -> Scenario:
-    """Renumbers the clients (workers) with low numbers, so that each one connects to its given node.
+    """Gives the clients (workers) the lowest numbers with which each one connects to its given node.
 
-    In a cluster of N nodes, client number W connects to node W mod N.
+    A client's number selects its node: in a cluster of N nodes, client W connects to node W mod N.
     """
     new_numbers: dict[int, int] = {}
     for worker, node_index in node_index_by_worker.items():
@@ -246,7 +247,7 @@ def _replace_conditions(scenario: Scenario, **changes: Any) -> Scenario:
 
 def _use_shared_limits_for_node(node_index: int, scenario: Scenario) -> Scenario:
     node_limits = list(scenario.conditions.own_limits)
-    # An earlier edit may already have removed all per-node limits.
+    # The list is empty if an earlier edit has already given all nodes the same Raft settings.
     if node_limits:
         node_limits[node_index] = scenario.conditions.limits
     return _replace_conditions(scenario, own_limits=tuple(node_limits))
@@ -262,7 +263,7 @@ def _replace_in_conditions_section(section: str, changes: dict[str, Any], scenar
 def propose_edits_to_simplify_faults(scenario: Scenario) -> list[ScenarioEdit]:
     """Returns edits that each simplify one aspect of one fault, such as its targets or an optional parameter."""
     fault_edits: list[FaultEdit] = [
-        # `within=0` lets the fault wait for its start event without a deadline, for as long as the run injects faults.
+        # A fault that starts on an event may have a deadline for that event. `within=0` removes the deadline.
         partial(_replace_in_start_trigger, within=0),
         _sort_node_order,
         _replace_power_cut_with_kill,
@@ -399,7 +400,8 @@ def _round_fault_time(field: str, step_ns: int, fault: Fault) -> Fault:
     time = getattr(fault, field)
     if isinstance(time, Trigger):
         delay_ns = _round_to_multiple(time.after, step_ns)
-        # Never round the delay after an event down to zero. That delay may be the fault's whole duration.
+        # Never round the delay down to zero. A fault may end a short delay after the same event that starts it, and
+        # would then have no duration.
         if not delay_ns:
             return fault
         rounded = replace(fault, **{field: replace(time, after=delay_ns)})

@@ -64,7 +64,8 @@ from splitbrain.workloads.scripted import planned_ops_from_events
 SMALL_CLIENT_COUNT = 6
 SMALL_NODE_COUNT = 3
 MAX_TOP_SUSPECTS = 3
-# The shrinker takes this many of the faults closest to the start of the violation, and tries each of them alone.
+# A violation can span a long time, from a lost update to the read that notices the loss. This many of the faults
+# closest to its start are each tried alone.
 MAX_EARLY_SUSPECTS = 2
 FAULT_REPETITIONS = 3
 LONG_RUN_SECONDS = 30.0
@@ -79,7 +80,8 @@ MEASUREMENT_RUNS = 8
 MEASUREMENT_BUDGET_SHARE = 0.3
 MIN_MEASURED_FAILURE_SHARE = 0.5
 MAX_REPRODUCTION_ATTEMPTS = 8
-# A trial run is repeated if it ends in an infrastructure error or an unrelated violation. This limits the attempts.
+# A trial run says nothing about the candidate if it ends in an infrastructure error, or stops early at an unrelated
+# violation. It is then repeated, up to this many attempts in total.
 MAX_ATTEMPTS_PER_RUN = 3
 MAX_FAULTS_IN_SUMMARY = 6
 # This folder name is short, because a Unix socket in a node's data folder may have a path of at most 107 characters.
@@ -135,7 +137,7 @@ def shrink_real_run(
 
 
 def summarize_real_scenario(scenario: Scenario) -> tuple[str, ...]:
-    """Returns a line for the randomly chosen store settings, and one for each fault unless there are many."""
+    """Describes a scenario in a few lines: its randomly chosen store settings, and its faults if there are few."""
     plan = scenario.plan
     lines = []
     if plan.varied_options:
@@ -167,7 +169,11 @@ def obtain_failed_run(source: ReplaySource, results_folder: Path, progress: Prog
 
 
 def _is_same_violation(expected: Finding, actual: Finding) -> bool:
-    """Returns whether two findings break the same rule and, as far as their causes are known, have the same cause."""
+    """Returns whether two findings probably come from the same bug.
+
+    They must break the same rule. If both name a cause (`part`), the expected cause must equal or explain the actual
+    one.
+    """
     if error_signature := node_error_signature(expected):
         return node_error_signature(actual) == error_signature
     if (actual.outcome, actual.check) != (expected.outcome, expected.check):
@@ -213,8 +219,9 @@ class _RealShrinker:
         self._fallback_rate = 0.0
         self._tried_digests: set[bytes] = set()
         self._overhead_seconds = ESTIMATED_OVERHEAD_SECONDS
-        # Only the reads at the end of a run can prove that data was lost (severity 0). So if that is the violation
-        # being shrunk, trial runs must not stop early.
+        # To save time, a trial run normally stops at its first violation. But only the reads at the end of a run can
+        # prove that data was lost (the anomalies with severity 0). To shrink such a violation, runs must go on to the
+        # end.
         self._stops_at_violation = self._violation.check != Check.HISTORY or rules.severity(self._violation.rule) > 0
 
     def run_all_passes(self) -> None:
@@ -263,7 +270,8 @@ class _RealShrinker:
             small_load["workloads"] = (self._violation.subject,)
         yield build_short_scenario(self.best, suspects[:1], violation_ns, **small_load)
 
-        # An update may be lost during one fault, while a read notices the loss only during a later, unrelated fault.
+        # The fault nearest to the failing read may be innocent: an update can be lost during one fault, and be missed
+        # only by a read during a later one. So also try the faults near the start of the violation.
         early_suspects = sorted(suspects, key=lambda fault: distance_to_fault_ns(fault, self._violation_start_ns))
         for fault in early_suspects[:MAX_EARLY_SUSPECTS]:
             yield build_short_scenario(self.best, [fault], violation_ns, **small_load)
@@ -273,13 +281,14 @@ class _RealShrinker:
         if suspects:
             yield self._candidate_with_repeated_fault(suspects[0], small_load)
 
-        # An early fault may cause damage that shows only at the end of the run. So also try each of the remaining
-        # scripted faults alone.
+        # A fault long before the violation may have caused damage that showed only at the end of the run. So also try
+        # the less suspect scripted faults, each one alone.
         for fault in filter(is_scripted_fault, suspects[MAX_TOP_SUSPECTS:]):
             yield build_short_scenario(self.best, [fault], violation_ns, **small_load)
         yield build_short_scenario(self.best, suspects, violation_ns)
 
-        # Some failures need many operations rather than many faults, so try a long run. It stops once it has failed.
+        # Some failures need many operations rather than many faults, so try a long run. That costs little if it fails,
+        # because it stops at the violation.
         for plan_changes in (small_load, {}):
             candidate = build_short_scenario(self.best, suspects[:1], violation_ns, **plan_changes)
             yield replace_scenario_fields(candidate, seconds=max(LONG_RUN_SECONDS, candidate.plan.seconds))
@@ -367,7 +376,8 @@ class _RealShrinker:
     def _candidates_with_less_load(self) -> Iterator[Scenario]:
         """Yields scenarios with less client load: first only the operations on the violated key, then a lower rate.
 
-        Yields nothing if the scenario has scripted faults. They wait for writes, so less load only slows them down.
+        Yields nothing if the scenario has scripted (multi-step) faults. Those wait for client writes between their
+        steps, so less load would only make the run longer.
         """
         if self.best.operations is not None or has_scripted_faults(self.best):
             return
@@ -402,8 +412,8 @@ class _RealShrinker:
             quick_candidate = self._shorten_recovery_timeout(candidate)
             failed += self._reproduces_violation(quick_candidate, status, 1 - MEASUREMENT_BUDGET_SHARE)
             tried += 1
-            # The "+ 1" discounts small samples. Otherwise one failure in a single run would give the best possible
-            # rate.
+            # Dividing by `tried + 1` favors candidates with more evidence: 1 failure in 1 run scores 0.5, and 4 in 5
+            # score 0.67. Otherwise a single lucky run could never be beaten.
             estimated_rate = failed / (tried + 1)
             if estimated_rate > self._fallback_rate:
                 self._fallback = _FailingCandidate(candidate, self.last_failed_run)
@@ -415,8 +425,8 @@ class _RealShrinker:
     def _shorten_recovery_timeout(self, candidate: Scenario) -> Scenario:
         """Returns the candidate with a shorter recovery timeout, if the failure is a node that exits with an error.
 
-        Otherwise each trial run would mostly wait for a node that cannot start. The final measurement of the failure
-        rate uses the full timeout.
+        Such a node often cannot start again, so each trial run would spend most of its time waiting for the cluster to
+        recover. The final measurement of the failure rate still uses the full timeout.
         """
         if self._violation.check != Check.EXIT or not node_error_signature(self._violation):
             return candidate
@@ -437,8 +447,9 @@ class _RealShrinker:
                 raise ClusterError(f"the scenario cannot be run here: {result.reasons[0]} (files: {result.run})")
             shutil.rmtree(result.run)
             if result.outcome == Outcome.VIOLATION and self._stops_at_violation:
-                # This run stopped early at another violation, which may have hidden the one being shrunk. For example,
-                # a lost update looks like a delayed update until the final reads. So from now on, let all runs finish.
+                # This run stopped early at a different violation, so the expected one may have had no chance to appear.
+                # For example, a lost update looks like a mere stale read until the reads at the end of the run. So from
+                # now on, let all runs finish.
                 self._stops_at_violation = False
             elif result.outcome != Outcome.INFRASTRUCTURE:
                 return False

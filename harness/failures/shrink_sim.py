@@ -43,18 +43,22 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.text import format_count
 
-# A candidate is first simulated with 12 timing seeds, which rejects most bad candidates cheaply.
-# It must then fail often enough with 36 timing seeds too, so that it is not accepted by luck.
+# A candidate (a smaller scenario) must fail about as often as the original when its random timing varies. It is first
+# simulated with 12 timing seeds, which rejects most bad candidates cheaply. It must then fail often enough with 36
+# seeds too, so that it is not accepted by luck.
 SALT_COUNTS = (12, 36)
 ACCEPTANCE_SALTS = range(1, max(SALT_COUNTS) + 1)
 # These timing seeds are never used to choose candidates, so they give an unbiased estimate of the final failure rate.
 HELD_OUT_SALTS = range(1001, 1051)
-# A scenario is called fragile if it fails with less than this share of the timing seeds.
+# The result of shrinking is reported as "fragile" if it reproduces the failure with less than this share of the timing
+# seeds.
 FRAGILE_BELOW_SHARE = 0.25
 
-# While one candidate is being evaluated, the next ones are simulated ahead: this many for each worker process.
+# To keep all worker processes busy, the first simulations of upcoming candidates start before it is their turn. This
+# many candidates are started early for each worker.
 CANDIDATES_AHEAD_PER_WORKER = 4
-# One simulation takes only some tens of milliseconds, so each task of a worker simulates several timing seeds.
+# Each task that is sent to a worker process simulates this many timing seeds. One simulation takes only tens of
+# milliseconds, which is too little to be worth a task of its own.
 SALTS_PER_TASK = 3
 PROGRESS_INTERVAL_SECONDS = 0.5
 
@@ -129,7 +133,8 @@ def _simulate_with_all_salts(scenario: Scenario, failure: Failure) -> list[bool]
 def prepare_shrink_candidate(scenario: Scenario) -> Scenario | None:
     """Prepares a reduced scenario for simulation by removing its references to deleted faults.
 
-    Returns None if the scenario could make even a correct Raft implementation fail.
+    Returns None if even a correct Raft implementation could fail in the reduced scenario. A failure would then no
+    longer show a bug.
     """
     if explain_unsurvivable_faults(scenario):
         return None
@@ -219,7 +224,8 @@ class _PendingCandidate(NamedTuple):
     position: int
     scenario: Scenario
     digest: bytes
-    # The pending simulation with the candidate's own timing seed, or None if the candidate's result is cached.
+    # The running simulation of the candidate with the timing seed that it already has. It is None if the same candidate
+    # was evaluated before, and needs no simulation.
     own_salt_result: Future[bool] | None
 
 
@@ -243,14 +249,16 @@ class _SimulatedShrinker:
     def run_all_passes(self) -> None:
         """Shrinks the scenario repeatedly, until no further reduction works.
 
-        In the first round, a smaller scenario must also fail with the original timing seed. This rejects most bad ones
-        with a single simulation. In later rounds, it may fail with other timing seeds instead.
+        Each scenario has a timing seed, which decides its random delays. In the first round, a smaller scenario must
+        still fail with the original seed, so a single simulation rejects most bad ones. Later rounds drop this
+        requirement, and ask only that it fails often enough across many seeds.
         """
         status = "measuring how often it fails with other delays and disks"
         results = self._simulate_salts(self.best, ACCEPTANCE_SALTS, status)
         self.required_rates = tuple(FailureRate(sum(results[:count]), count) for count in SALT_COUNTS)
-        # Seeds that made the original scenario fail are tried first. The first 12 seeds stay ahead of all others,
-        # because they have their own required failure rate.
+        # Try the seeds that made the original scenario fail first, because a good candidate then reaches its required
+        # failures sooner. But sort the first 12 seeds and the rest separately, because one required rate was measured
+        # on exactly those 12.
         self._salt_order = sorted(ACCEPTANCE_SALTS, key=lambda salt: (salt > SALT_COUNTS[0], not results[salt - 1]))
         self._accept_first_candidate([prune_unused_scenario_data(self.best)])
         self._run_removal_passes()
@@ -258,7 +266,7 @@ class _SimulatedShrinker:
         self._repeat_until_unchanged(self._run_removal_and_simplification_passes)
 
     def _run_removal_passes(self) -> None:
-        """Removes time, faults, nodes, clients and operations, starting with the largest reductions."""
+        """Shortens the run, and removes the faults, nodes, clients and operations that the failure does not need."""
         self._accept_candidates_repeatedly(shrink_passes.generate_shorter_scenarios)
         self._minimize_items(
             shrink_passes.sort_fault_types_by_frequency(self.best), shrink_passes.restrict_scenario_to_fault_types
@@ -278,7 +286,8 @@ class _SimulatedShrinker:
         self._apply_acceptable_edits(shrink_passes.propose_edits_to_simplify_faults(self.best))
         for edits in shrink_passes.propose_edits_to_shorten_faults(self.best):
             self._apply_acceptable_edits(edits)
-        # A fault that waits for an event reproduces a failure more often than one at a fixed time (27 % against 4 %).
+        # Try to start each fault on an event, such as an election, instead of at a fixed time. That makes a failure
+        # depend less on timing: in measurements, it reproduced in 27 % of the runs instead of 4 %.
         for fault in shrink_passes.select_faults_starting_at_fixed_time(self.best):
             events = simulate_with_events(self.best).trigger_events
             self._accept_most_reliable_candidate(
@@ -323,9 +332,9 @@ class _SimulatedShrinker:
             chunk_size = max(1, chunk_size // 2)
 
     def _apply_acceptable_edits(self, edits: Sequence[ScenarioEdit]) -> None:
-        """Applies as many of the edits as possible without making the failure rarer.
+        """Applies as many of these simplifying edits as possible, as long as the scenario still fails often enough.
 
-        It uses delta debugging to find the smallest set of edits that must be skipped.
+        It starts with a list of all edits to skip, and makes that list as short as possible by delta debugging.
         """
 
         def apply_all_edits_except(scenario: Scenario, skipped_edits: list[ScenarioEdit]) -> Scenario:

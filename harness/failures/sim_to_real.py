@@ -21,10 +21,11 @@ from splitbrain.harness.outcome import Check, Outcome
 
 MAX_LISTED_FAULT_IDS = 3
 
-# Some invariants can be checked only in the simulator. This maps each to the invariant that the same bug would violate
-# on real nodes.
+# Some invariants can be checked only in the simulator, which sees the nodes' memory and disks. This maps each of them
+# to the invariant that reveals the same bug in the event logs of real nodes.
 REAL_INVARIANT_BY_SIMULATED = {"match-is-true": "commit-on-quorum", "release-order": "promise-kept"}
-# Breaking one of these invariants can give clients wrong responses, so the history of any workload may reveal it.
+# A bug that breaks one of these invariants can give clients wrong responses. So an invalid history on a real cluster
+# counts as reproducing such a violation.
 CLIENT_VISIBLE_INVARIANTS = frozenset(
     {
         *("election-safety", "one-vote-a-term", "up-to-date-vote", "vote-quorum"),

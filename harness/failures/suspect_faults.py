@@ -59,13 +59,15 @@ def rank_suspect_faults(scenario: Scenario, run: RunFiles) -> list[Fault]:
             continue
         end_ns = scenario.plan.faults_end_ns if span.end_ns is None else span.end_ns
         if is_scripted_fault(fault):
-            # Treat the fault as ending at the violation. After that, it may only have waited for the broken cluster.
-            # This is safe, because the clients always keep running until a scripted fault has finished.
+            # A scripted fault waits for the cluster between its steps, so it may have dragged on only because the
+            # cluster was already broken. Let it end at the violation instead. This cannot cut it short in a trial run,
+            # because a run always continues until its scripted faults have finished.
             end_ns = min(end_ns, max(violation_end_ns, span.start_ns + 1))
         targets = fault.targets
         if any(target == "actor" or target.startswith("$") for target in targets):
-            # The targets "actor" and "$ID" depend on an event or on another fault, which shrinking may remove. So
-            # replace them with the names of the nodes that were hit.
+            # The target "actor" means the node whose event triggered the fault, and "$ID" means the targets of the
+            # fault with that id. Shrinking may remove that trigger or fault, so use the names of the nodes that were
+            # hit instead.
             targets = tuple(span.nodes)
         suspects.append(replace(fault, at=span.start_ns, until=end_ns, targets=targets))
 
@@ -101,8 +103,8 @@ def build_short_scenario(
     faults_end_ns = moved_end_ns + extra_run_time_for_slow_faults_ns(moved_faults)
 
     load_end_ns = faults_end_ns
-    # Keep the clients running until the violation is due. That is not needed if the final reads found the violation,
-    # because every run ends with those reads.
+    # The violation may have come some time after the last fault, so keep the clients running until the same point in
+    # the new run. That is not needed if the final reads found the violation, because every run ends with those reads.
     if violation_ns < scenario.plan.end_ns:
         expected_violation_ns = violation_ns - (original_end_ns - moved_end_ns)
         latest_violation_ns = faults_end_ns + round(MAX_VIOLATION_DELAY_NS * max(1.0, scenario.plan.time_scale))

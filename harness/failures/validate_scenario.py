@@ -119,7 +119,8 @@ def explain_unsurvivable_faults(scenario: Scenario) -> str | None:
 def _are_clocks_safe_for_leases(scenario: Scenario) -> bool:
     """Returns whether the scenario's clocks are accurate enough for lease reads. Always True without leases.
 
-    No clock may jump or stop. The rates of the slowest and the fastest clock may differ by at most `lease_drift`.
+    A lease is safe only if all nodes measure its duration about equally. So no clock may jump or stop, and the rates of
+    the slowest and the fastest clock may differ by at most the Raft setting `lease_drift`.
     """
     conditions = scenario.conditions
     node_limits = conditions.own_limits or (conditions.limits,)

@@ -60,8 +60,9 @@ from splitbrain.raftnode.messages import Configuration, Limits
 # The scheduler returns to `poll` after this many events, so that `poll` can notice a node that floods the network.
 # Changing this number does not change what happens in a run.
 MAX_EVENTS_PER_BATCH = 20_000
-# A node that sends messages without end has a bug, so the number of events per simulated second is limited.
-# The limit grows with the number of operations, because clients without a rate limit can start any number of them.
+# A buggy node may send messages endlessly, so that simulated time hardly advances. To detect that, the events in one
+# simulated second are limited. Each client operation raises the limit, because clients without a rate limit can
+# legitimately cause any number of events.
 MAX_EVENTS_PER_SECOND = 400_000
 EXTRA_EVENTS_PER_OPERATION = 100
 DEFAULT_LIMITS = Limits()
@@ -82,7 +83,7 @@ def apply_raft_settings_to_build(build: Build, limits: Limits) -> Build:
 
 
 def _list_node_builds(build: Build, conditions: Conditions, node_index: int) -> list[Build]:
-    """Returns the builds that a node cycles through, one per start. They differ only in their Raft settings."""
+    """Returns one copy of the build for each set of Raft settings of this node. Each restart uses the next copy."""
     return [apply_raft_settings_to_build(build, limits) for limits in conditions.limits_for_node(node_index)]
 
 
@@ -173,7 +174,7 @@ class SimulatedCluster:
             schedule_membership_restore(self._ctx)
 
     def _create_hosts(self, build: Build, conditions: Conditions) -> dict[str, SimulatedHost]:
-        """Creates all hosts. The first `founders` nodes are the initial members, and the others wait to be added."""
+        """Creates all hosts. The first `conditions.founders` nodes form the initial cluster; others join later."""
         founders = self.node_ids[: conditions.founders or len(self.node_ids)]
         hosts = {}
         for node_index, node in enumerate(self.node_ids):

@@ -81,8 +81,8 @@ class SimulatedClusterListener:
     def on_start_refused(self, host: SimulatedHost, message: str) -> None:
         """Reports a node that refuses to start because it finds its data corrupted.
 
-        Refusing is correct if a fault has flipped a bit on the node's disk. If the node has only crashed, refusing is a
-        violation.
+        Refusing is correct if a fault has flipped a bit on the node's disk. Otherwise it is a violation, because a node
+        must be able to recover from whatever a crash leaves on its disk.
         """
         if host.has_bit_rot:
             self.coverage.record_hit("start-refused")
@@ -115,8 +115,9 @@ class SimulatedClusterListener:
             self._report_process_exit(host, error.code, [])
             return
         if isinstance(error, OverruledError):
-            # The node has stopped because its leader's log contradicts entries that the node has committed. A correct
-            # cluster gets there only if nodes have lost their disks. That is not the case here, so this is a violation.
+            # The node has stopped itself, because its leader's log contradicts entries that the node has committed.
+            # With correct nodes, that can happen only after most nodes have lost their disks. No such loss has happened
+            # here, so this is a violation.
             message = f"{host.id} stops: {error}"
             self.report_violation(InvariantViolation("state-machine-safety", message, host.id, "overruled"))
             return

@@ -41,10 +41,11 @@ def simulate_quorum_loss(
 
 
 def _wipe_disks_and_restart(ctx: SimulatedFaultContext, lost_disk_count: int) -> SurvivingCopies:
-    """Wipes some disks and restarts all nodes. Returns the committed data that each node with a disk must keep.
+    """Wipes some disks and restarts all nodes. Returns the committed data that each surviving node must keep.
 
-    A node recognizes a wiped leader by the changed id of the leader's data directory. A node that never learned the old
-    id cannot do that, so it is left out of the result.
+    A surviving node protects its data by refusing to follow a leader whose disk was wiped. It recognizes such a leader
+    because a new data directory has a new id. A node that never learned the old ids cannot do that, so nothing is
+    required of it.
     """
     node_ids = ctx.network.node_ids
     wiped_nodes = node_ids[: min(lost_disk_count, len(node_ids) - 1)]
@@ -70,7 +71,11 @@ def _wipe_disks_and_restart(ctx: SimulatedFaultContext, lost_disk_count: int) ->
 
 
 def _find_lost_copy(ctx: SimulatedFaultContext, copies: SurvivingCopies) -> InvariantViolation | None:
-    """Returns a violation if a node that kept its disk has lost committed data or is about to, or else None."""
+    """Returns a violation if a node that kept its disk has failed to protect its committed data, or else None.
+
+    It has failed if it has stopped, has lost entries, or follows a leader with a wiped disk, which would overwrite
+    them.
+    """
     for node, (index, digest) in copies.items():
         host = ctx.hosts[node]
         if not host.up:
@@ -88,8 +93,8 @@ def _find_lost_copy(ctx: SimulatedFaultContext, copies: SurvivingCopies) -> Inva
 def _follows_wiped_leader(follower: SimulatedHost, leader: SimulatedHost) -> bool:
     """Returns whether the follower obeys a leader although it knows that the leader's disk was wiped.
 
-    That leader must still be in office. A follower may also obey a delayed message from before the disks were wiped,
-    which is not a bug.
+    Only a node that leads the follower's current term right now counts. The follower may also name a leader because of
+    a delayed message that was sent before the wipe, which is not a bug.
     """
     incarnation = leader.disk.incarnation
     is_current_leader = leader.core.role == LEADER and leader.core.term == follower.core.term

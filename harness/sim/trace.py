@@ -135,7 +135,10 @@ def _message_key(receiver: str, message: Message) -> bytes:
 
 
 def summarize_message(message: Message) -> list[Any]:
-    """Returns a label for the message's type, followed by its terms and indexes. Entries are only counted."""
+    """Returns a short form of a Raft message for the trace: a label for its type, and then its terms and indexes.
+
+    For log entries, it gives their number instead of their content.
+    """
     match message:
         case RequestVote():
             return ["pre-vote?" if message.pre else "vote?", message.term, message.last_index, message.last_term]

@@ -31,7 +31,7 @@ PROPERTIES_FILE = "checks/promises.json"
 MINORITY_WRITE_RULE = "consistency-over-availability"
 # The built-in store's longest election timeout. For a slower store, it is multiplied by that store's `time_scale`.
 ELECTION_TIMEOUT_SECONDS = 0.6
-# In workloads with these models, a read returns a value that was written.
+# These data models treat a key as a register: a read returns one value, which some client must have written.
 REGISTER_MODELS = frozenset({"cas-register", "register", "key-value", "kv"})
 LIST_MODELS = frozenset({"append"})
 UPDATE_FUNCTIONS = frozenset({"write", "put", "cas", "append", "delete"})
@@ -237,7 +237,8 @@ def _evaluate_validity(objects: OperationsByObject) -> ConsensusProperty:
 def _evaluate_termination(log: RunLog, operations: Sequence[PairedOperation]) -> ConsensusProperty:
     """Checks that every node responds after the last fault. A redirect of a final read counts as a response."""
     name, description = "termination", "once the faults are over, every node responds"
-    # A deterministic cluster checks invariants during the run, and stops at the first violation.
+    # A deterministic (simulated) run stops as soon as an invariant is violated. The nodes then get no chance to
+    # respond, so termination cannot be judged.
     if log.capabilities.is_deterministic and log.findings_of_checks(Check.INVARIANT):
         return ConsensusProperty(name, description, holds=None, evidence="the run ended when a node broke a rule")
     healed_ns = max((step.at for step in log.fault_steps if step.phase == FaultPhase.HEALED), default=0)
@@ -252,8 +253,8 @@ def _evaluate_termination(log: RunLog, operations: Sequence[PairedOperation]) ->
     if log.final_read_count:
         silent_nodes = {node for _, node in log.unresponsive_nodes}
     else:
-        # The cluster never recovered, so the final reads were skipped. Instead, look for nodes that got a client
-        # request after the last heal and never responded.
+        # There were no final reads, because they are skipped if the cluster never recovers. So use the ordinary
+        # operations: a node is silent if it got requests after the last fault had healed, and responded to none.
         contacted_nodes = {operation.node for operation in operations_after_heal if operation.node}
         silent_nodes = contacted_nodes - first_response_ns.keys()
     violation = None
@@ -326,9 +327,10 @@ def _find_minority_periods(log: RunLog) -> Iterator[tuple[int, int, frozenset[st
 
 
 def _earliest_heal_start_ns(fault: Fault, healed_ns: int) -> int:
-    """Returns the earliest time at which the harness may have started to heal the fault.
+    """Returns the time until which the fault was certainly still in full effect.
 
-    Healing is assumed to take at most one second.
+    `healed_ns` is when healing had finished. Healing is assumed to take at most one second, so it may have begun a
+    second earlier, or at the fault's planned end if that is earlier still.
     """
     if isinstance(fault.until, int):
         return min(healed_ns - SECOND, fault.until)
@@ -452,7 +454,8 @@ def _evaluate_bounded_recovery(log: RunLog) -> ConsensusProperty:
     if not recovery_seconds:
         return ConsensusProperty(name, description, holds=None, evidence="no node was down")
     evidence = f"after {format_count(len(recovery_seconds), 'outage')}"
-    # The simulator confirms a heal at once, so it has no recovery time to report.
+    # In a simulated run, a node counts as recovered at the instant that its fault heals. All times are then 0, and not
+    # worth printing.
     if max(recovery_seconds):
         evidence += f", within {max(recovery_seconds):.1f} s"
     return ConsensusProperty(name, description, holds=True, evidence=evidence)

@@ -50,7 +50,9 @@ def _check_recovered_term_and_vote(cluster: ReplayedCluster, node: ReplayedNode,
 def _check_recovered_log(cluster: ReplayedCluster, node: ReplayedNode, event: EventLine) -> None:
     durable = node.durable_prefixes[-1]
     if event.last == event.snapshot > node.snapshot_index:
-        # The node stored a leader's snapshot and died before logging that event. So its log was rightly replaced.
+        # The node restarts with a log that ends at a newer snapshot than any it has reported. So it stored a snapshot
+        # from the leader, and died before it could report that. Such a snapshot rightly replaces the old log, so forget
+        # that log.
         node.durable_prefixes = []
     elif event.last < durable.index:
         message = f"{node.id} starts with a log up to index {event.last}; its disk had index {durable.index}"

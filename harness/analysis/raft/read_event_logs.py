@@ -106,14 +106,15 @@ class ReportedCommits:
                     term = event.own_term
                     highest_commit_by_term[term] = max(event.index, highest_commit_by_term.get(term, 0))
                 elif event.kind in BUFFERING_EVENT_KINDS:
-                    # A "ready" event marks a restart. Events that the old process still had in its buffer are then
-                    # lost.
+                    # While its event pipe is full, a node keeps events in memory. If it restarts in that state (the new
+                    # process logs "ready"), those events are lost.
                     if event.lost > 0 or (is_buffering and event.kind == "ready"):
                         has_lost_events = True
                     is_buffering = event.kind == "events-late"
             if is_buffering or has_lost_events:
                 self.nodes_with_gaps.append(node)
-        # Old builds of the node log their commits without the current term. Ignore those commits here.
+        # Old builds of the node do not log in which term they committed. Their commits cannot be assigned to a term, so
+        # they are left out of the lookup by term.
         highest_commit_by_term.pop(UNKNOWN, None)
         self._terms = sorted(highest_commit_by_term)
         self._highest_commits = list(accumulate((highest_commit_by_term[term] for term in self._terms), max))

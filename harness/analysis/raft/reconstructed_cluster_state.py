@@ -13,8 +13,8 @@ from splitbrain.harness.outcome import Check, Outcome
 VoterGroups = tuple[tuple[str, ...], ...]
 """A quorum needs a majority of each voter group. A joint configuration has two groups, and any other has one."""
 
-# To limit memory use, only this many recent positions of a node's log are kept. The checks of truncations and elections
-# need only the end of a log.
+# To limit memory use, the checker remembers only this many of the latest indexes of each node's log, with their hashes.
+# That is enough, because truncations and elections concern only the end of a log.
 RETAINED_LOG_POSITIONS = 1_000
 # To limit memory use, the checker discards the digests of old log entries each time it has stored this many new ones.
 DIGESTS_BETWEEN_PRUNINGS = 200_000
@@ -124,7 +124,8 @@ class ReplayedCluster:
     def has_quorum(self, node: ReplayedNode, supporters: list[str]) -> bool:
         """Returns whether `supporters` form a quorum in the node's current or previous cluster membership.
 
-        The previous membership counts too, because the node may have changed it in the same Raft step.
+        The previous membership counts too. A node can reach a quorum and change its membership in one step, so its
+        event log may show the new membership although the quorum was counted in the old one.
         """
         return any(
             all(sum(voter in supporters for voter in group) > len(group) // 2 for group in groups)

@@ -15,8 +15,9 @@ import msgspec
 
 from splitbrain.harness.sim.coverage.state_hash import HASH_MODULUS
 
-# A transition between two cluster states is hashed by multiplying one state's hash with this number and adding the
-# other. The number must differ from `HASH_BASE`, or else different transitions would often get the same hash.
+# Coverage also counts the distinct transitions between cluster states. A transition's hash is `old_state *
+# TRANSITION_HASH_MULTIPLIER + new_state`. State hashes are built in the same way from `HASH_BASE`, so reusing that
+# number here would give many different transitions the same hash.
 TRANSITION_HASH_MULTIPLIER = 998_244_353
 
 # Maps the name of each coverage probe to its description, in the order of the printed coverage table.

@@ -24,9 +24,10 @@ CHANGE_REJECTIONS_WITH_OWN_PROBE = ("not-caught-up", "leader-changed", "term-not
 
 
 def count_coverage_of_new_commit(cluster: TrackedCluster, core: Core, index: int) -> None:
-    """Counts coverage hits for log entries that this node is the first to commit.
+    """Counts the rare situations around a new commit, such as a retried request that is committed a second time.
 
-    The node has already applied at least some of these entries in the same step.
+    Only entries that no other node has committed before are examined. When this runs, the node has already applied at
+    least some of them to its state machine.
     """
     log, sessions = core.log, core.state.sessions
     index = min(index, log.last_index)
@@ -95,7 +96,8 @@ def _probe_log_truncation(cluster: TrackedCluster, node: TrackedNode, fields: Ev
     cluster.record_hit("log-cut")
     if last - first + 1 >= MIN_DEEP_TRUNCATION_ENTRIES:
         cluster.record_hit("log-cut-deep")
-    # The truncation itself is one unsynced write. If there are more, an earlier write is still being synced.
+    # `core.unsynced` lists the node's writes that are not durable yet, including this truncation. So a second item
+    # means that the log was truncated while an earlier write was still being synced.
     if len(core.unsynced) > 1:
         cluster.record_hit("cut-while-syncing")
     for (index, _term), replicas in cluster.old_term_replicas.items():

@@ -129,5 +129,7 @@ def _find_probe_for_error(attempt: OperationAttempt) -> str | None:
     if attempt.error != "timeout":
         return PROBES_BY_CLIENT_ERROR.get(attempt.error)
     if not attempt.status:
-        return "patience-over"  # Without an HTTP status, the timeout was the client's own and not the node's.
+        # No HTTP response arrived, so the client gave up waiting. In the cases below, the node itself responded with a
+        # timeout.
+        return "patience-over"
     return "read-times-out" if attempt.definite else "unknown-told"

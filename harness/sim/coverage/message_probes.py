@@ -35,7 +35,8 @@ def count_coverage_of_stale_append(
 ) -> None:
     """Counts a coverage hit if an AppendEntries has an old term, or if the process that sent it has since died.
 
-    For speed, this checks only the first AppendEntries of each term, and the first one after any node has restarted.
+    For speed, it is not called for every AppendEntries: only for the first of each term, and the first after any node
+    has restarted.
     """
     if message.term < core.term:
         cluster.record_hit("append-of-old-term")

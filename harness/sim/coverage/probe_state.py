@@ -73,7 +73,7 @@ class TrackedCluster:
     old_term_replicas: dict[tuple[int, int], list[str]] = field(default_factory=dict)
 
     def record_abstract_state(self) -> None:
-        """Hashes and records the cluster's abstract state, once all nodes have started."""
+        """Records a hash of how the roles, terms and logs of the nodes compare, once all nodes have started."""
         if not self.have_all_nodes_started:
             self.have_all_nodes_started = all(host.start_count for host in self.hosts.values())
         if self.have_all_nodes_started:

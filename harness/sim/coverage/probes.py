@@ -52,8 +52,8 @@ class NodeProbes:
                 if message.term != node.append_term:
                     message_probes.count_coverage_of_stale_append(cluster, node, core, message)
                 elif message.commit < node.append_commit or 0 < message.round < node.append_round:
-                    # A leader's heartbeat counter and commit index never decrease, so this message arrived out of
-                    # order.
+                    # This message has a lower commit index or heartbeat number than an earlier one from the same
+                    # leader. A leader never lowers either, so the network has reordered the messages.
                     cluster.record_hit("append-overtaken")
                 else:
                     node.append_commit = message.commit
@@ -67,8 +67,8 @@ class NodeProbes:
                     message_probes.count_coverage_of_append_reply(cluster, core, message)
             else:
                 if type(message) is RequestVote:
-                    # Ask to see the node's next step too, because only that step shows whether the node rejects the
-                    # vote.
+                    # Whether the node rejects this vote request is known only after it has handled the request. So ask
+                    # the host to call `on_step` then.
                     self.wants_next_step = True
                 message_probes.count_coverage_of_non_append_message(cluster, core, message)
         if event.requests and core.role == LEADER:

@@ -12,8 +12,9 @@ from collections.abc import Iterable
 from splitbrain.harness.sim.env.host import SimulatedHost
 from splitbrain.raftnode.replica import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE
 
-# Each node's state is packed into 13 bits. The highest bits hold its role, or 0 if it is down. Three 2-bit lags and
-# four flags follow. A lag says how far the node is behind the most advanced node: 0, 1, or 2 for "2 or more".
+# For hashing, each node's state is packed into 13 bits. The highest 3 bits hold its role, or 0 if it is down. Then come
+# three 2-bit fields for how far its term, its last entry's term and its last index lag behind the most advanced node:
+# 0, 1, or 2 for "2 or more". The lowest 4 bits are flags.
 ROLE_BITS = {FOLLOWER: 1 << 10, PRE_CANDIDATE: 2 << 10, CANDIDATE: 3 << 10, LEADER: 4 << 10}
 TERM_LAG_SHIFT = 8
 LAST_TERM_LAG_SHIFT = 6

@@ -13,8 +13,9 @@ from splitbrain.raftnode.replica import NEVER
 class SimulatedClock:
     """A host's monotonic clock, which runs at its own rate and can jump ahead or freeze, but never goes back.
 
-    Backward jumps are left out on purpose. After such a jump, a leader would notice too late that its disk hangs. That
-    would be a false alarm, because the monotonic clock of a real node cannot go back.
+    Backward jumps are left out on purpose, because a real monotonic clock never makes them. They would cause false
+    alarms. For example, a leader must step down if a disk write takes too long, and would do so too late after its
+    clock had gone back.
     """
 
     __slots__ = ("_anchor_global_ns", "_anchor_local_ns", "_base_rate", "_rate", "_skewed_rates", "scheduler")

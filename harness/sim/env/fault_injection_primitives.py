@@ -25,8 +25,8 @@ from splitbrain.raftnode.storage import is_segment, is_snapshot
 # A simulated node reconnects with the same exponential backoff as a real one (`raftnode/peers.py`).
 MIN_RECONNECT_DELAY_NS = 20 * MILLISECOND
 MAX_RECONNECT_DELAY_NS = 200 * MILLISECOND
-# A fault can kill a node while it recovers from its disk. The node then dies after a random number of disk operations
-# below this limit. Few recoveries need more operations, so the kill can hit any part of a recovery.
+# A fault can kill a node while it is starting up and reading its data from disk. The node dies after a random number of
+# disk operations, up to this limit. Few startups need more operations, so the kill can hit any stage of one.
 MAX_RECOVERY_DISK_OPERATIONS = 20
 
 
@@ -135,7 +135,7 @@ def _deliver_connection_close(payload: tuple[SimulatedFaultContext, str, str], _
 
 
 def kill_starting_node(ctx: SimulatedFaultContext, node: str, *, power_cut: bool) -> None:
-    """Kills a process, or cuts its power, at a random point of its recovery."""
+    """Kills a node that is starting up, or cuts its power, at a random point while it recovers its data from disk."""
     host, rng = ctx.hosts[node], ctx.power_cut_rngs[node]
     ctx.on_death_during_recovery()
     host.run_partial_recovery(int(rng.random() * MAX_RECOVERY_DISK_OPERATIONS))
@@ -163,7 +163,7 @@ def kill_node(ctx: SimulatedFaultContext, node: str, *, power_cut: bool) -> None
 
 
 def launch_node(ctx: SimulatedFaultContext, node: str) -> None:
-    """Launches a node's process, which accepts connections after the startup time."""
+    """Starts a node's process. It accepts connections only after the delay `ctx.startup_ns`."""
     now_ns = ctx.scheduler.now_ns
     ctx.starting_since_ns[node] = now_ns
     ctx.scheduler.call_at(now_ns + ctx.startup_ns, _finish_node_startup, ctx, (node, now_ns))

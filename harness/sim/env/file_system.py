@@ -54,7 +54,8 @@ class PowerCutDamage:
     vanished: int = 0
     zero_filled: int = 0  # Counts the writes after which the file's new length survived, but the data did not.
     torn: int = 0  # Counts the writes of which only some sectors survived.
-    lost_names: int = 0  # Counts the creations, renames and removals that vanished.
+    # Counts the file creations, renames and removals that the power cut has undone.
+    lost_names: int = 0
 
 
 def _random_below(rng: Random, limit: int) -> int:
@@ -204,8 +205,9 @@ class _SimulatedDirectory:
 
     def cut_power(self, rng: Random, damage: PowerCutDamage, sector_bytes: int) -> None:
         for old_name, new_name, file in self.pending:
-            # Each unsynced change survives with a chance of 50 %. But a file creation never survives if its name is
-            # still taken, as it is when an earlier rename was lost. It would overwrite the file with that name.
+            # Each unsynced change to the directory survives with a chance of 50 %, with one exception. Suppose that
+            # file "a" was renamed and a new "a" was created. If the rename is lost, the creation must be lost too, or
+            # it would overwrite the old file.
             if _random_below(rng, 2) and (old_name or new_name not in self.durable):
                 _apply_name_change(self.durable, old_name, new_name, file)
             else:
@@ -294,8 +296,9 @@ class SimulatedFiles:
     def settled_size(self, path: str) -> int:
         """Returns the size that the file had before its most recently synced append.
 
-        In the write-ahead log, this is where the last record starts, because each sync adds one record. A node cannot
-        tell corruption of the last record from a torn write. But it must detect corruption anywhere before that record.
+        In the write-ahead log, this is where the last record starts, because each sync adds one record. That matters
+        for faults that corrupt the log. A node must detect damage before this offset. But it cannot tell damage in the
+        last record from a write that a crash interrupted.
         """
         return self._find_file(path).settled_size
 
@@ -392,7 +395,8 @@ class SimulatedFiles:
     def _begin_disk_operation(self) -> None:
         """Runs before each disk operation. Raises `PowerCut` if a planned power cut is due.
 
-        It first completes any sync in progress, because a real caller would have blocked until that sync was done.
+        If a sync is still in progress, it is completed first. A real fsync blocks, so it would have finished before the
+        caller could start another operation.
         """
         if self._sync_in_progress is not None:
             self.complete_sync()

@@ -244,7 +244,8 @@ class SimulatedHost:
         self.timer_local_ns = NEVER
         self.busy_until_ns = 0
         self.is_iteration_scheduled = False
-        # Most iterations handle only Raft messages. They take a fast path, which any other input turns off.
+        # Whether anything besides Raft messages may be waiting, such as a timer or a client request. While this is
+        # False, the event loop saves time by looking only at the messages.
         self.has_other_inputs = True
 
     # --- Starting and stopping the process ---
@@ -292,7 +293,7 @@ class SimulatedHost:
         self._clear_volatile_state()
 
     def run_partial_recovery(self, max_disk_operations: int) -> None:
-        """Runs the node's recovery until it has made this many disk operations, to simulate a crash during startup."""
+        """Simulates a crash during startup: runs the node's recovery, and aborts it after this many disk operations."""
         self.disk.files.operations_until_power_cut = max_disk_operations
         try:
             self.disk.recover_from_disk(self.id, self.build)
@@ -441,7 +442,8 @@ def _process_all_inputs(host: SimulatedHost, local_now_ns: int) -> None:
     The process may die in any of these steps. Its input queues are then empty, so the remaining steps do nothing.
     """
     host.has_other_inputs = False
-    # Requests can expire only when the host's timer fires. `timer_local_ns` is NEVER just after it has fired.
+    # Look for expired requests only if the host's timer has just fired, because no deadline can have passed otherwise.
+    # Firing resets `timer_local_ns` to NEVER.
     if host.timer_local_ns == NEVER:
         _call_node_code(host, host.pending_requests.expire_requests, local_now_ns)
     if host.disk.last_durable_persist > host.persisted:

@@ -85,7 +85,11 @@ class SimulationScheduler:
         del self._hash_inputs[:]
 
     def run_until(self, until_ns: int, reports: list[Any], max_events: int) -> None:
-        """Runs events up to `until_ns`. Returns early once `reports` is not empty, or after `max_events` events."""
+        """Runs the events that are due by `until_ns`, but at most `max_events` of them.
+
+        Event callbacks append to `reports` when something needs the caller's attention. This method then returns at
+        once.
+        """
         if len(self._hash_inputs) > MAX_BUFFERED_HASH_INPUTS:
             self._flush_hash_inputs()
         heap = self.heap

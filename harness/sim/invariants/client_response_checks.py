@@ -30,8 +30,11 @@ from splitbrain.raftnode.messages import (
 def record_arrived_requests(cluster: ClusterShadow, node: NodeShadow, event: Arrived) -> None:
     """Remembers the client requests that have just arrived at a node, so that their responses can be checked later.
 
-    For a read, it records the cluster's commit index, which the read must reflect. For a write, it records the log
-    index. Call this before the commits of the current step are added to `cluster`.
+    For a read, it records the cluster's commit index, because the response must reflect all entries up to there. For a
+    write, it records the log index at which the node has appended it.
+
+    Call this before the commits of the current step are added to `cluster`. Those happened after the read arrived, so
+    the read need not reflect them.
     """
     core = node.core
     for request in event.requests:
@@ -46,7 +49,11 @@ def record_arrived_requests(cluster: ClusterShadow, node: NodeShadow, event: Arr
 
 
 def record_commands_appended_after_transfer(node: NodeShadow) -> None:
-    """Records the log indexes of commands that were appended after waiting for the end of a leadership transfer."""
+    """Records the log indexes of client commands that the leader has appended late.
+
+    A leader appends no commands while it transfers its leadership. Commands that arrive then must wait, so they have no
+    index yet when their arrival is recorded.
+    """
     core = node.core
     for token in sorted(token for token in node.parked_tokens if token in core.waiting_at):
         node.parked_tokens.discard(token)

@@ -58,7 +58,11 @@ def check_commit_change(cluster: ClusterShadow, node: NodeShadow, event: Event, 
 
 
 def _check_newest_leader_has_commit(cluster: ClusterShadow, committer: NodeShadow, index: int) -> None:
-    """Checks that the newest leader has the entry that an older leader has just committed (leader completeness)."""
+    """Checks that the newest leader has the entry that an older leader has just committed (leader completeness).
+
+    A leader that has been replaced without knowing it can still commit entries. The check at the new leader's election
+    could not cover those.
+    """
     term = cluster.newest_leader_term
     leader = cluster.nodes.get(cluster.leaders.get(term, ""))
     if leader is None or not leader.up or leader.term != term or leader.role != LEADER:
@@ -71,11 +75,13 @@ def _check_newest_leader_has_commit(cluster: ClusterShadow, committer: NodeShado
 def _check_commit_quorum(cluster: ClusterShadow, leader: NodeShadow, index: int) -> None:
     """Checks that the entry which a leader commits is on the disks of a quorum.
 
-    Each membership change that is committed along with that entry is checked in the same way.
+    The commit also covers all earlier entries. If one of those is a newly committed membership change, it must be on
+    the disks of a quorum of the membership that it defines.
     """
     holders = cluster.find_nodes_storing(index, leader.digests[index])
-    # Accept a quorum of either the previous or the current membership. A commit can make the leader append the next
-    # membership change right away, in the same step.
+    # Accept a quorum of the membership from before this step too. Committing one membership change can make the leader
+    # append the next one in the same step. The leader then already has a newer membership than the one in which it
+    # counted the quorum.
     previous_configuration = leader.configuration_before_step[1]
     current_groups, previous_groups = voter_groups(leader.configuration), voter_groups(previous_configuration)
     if is_quorum(current_groups, holders):
@@ -178,7 +184,10 @@ def _check_new_match_index(cluster: ClusterShadow, leader: NodeShadow, peer: str
 
 
 def check_leader_disk_timeout(leader: NodeShadow) -> None:
-    """Checks that a leader steps down if one of its disk writes has been pending for too long (Raft thesis 6.2)."""
+    """Checks that a leader steps down if one of its disk writes has been pending for too long (Raft thesis 6.2).
+
+    Otherwise its heartbeats would keep the other nodes from replacing a leader whose disk hangs.
+    """
     timeout_ns = leader.core.limits.check_quorum
     number, issued_ns = next(iter(leader.persist_issued_ns.items()))
     waited_ns = leader.host.clock.now() - issued_ns

@@ -62,8 +62,8 @@ def check_sent_message(cluster: ClusterShadow, node: NodeShadow, effect: Send) -
     """Checks that the term, vote or log entries that a Raft message promises are on the sender's disk."""
     message = effect.message
     term = message.term
-    # An acknowledgement is not checked if the sender's disk is already in a later term than the message. A newer leader
-    # may then have overwritten the acknowledged entries, which is correct.
+    # An acknowledgement is skipped if the sender has stored a later term since it created the message. The leader of
+    # that term may have rightly overwritten the acknowledged entries, so they need not be on the disk any more.
     if type(message) is AppendReply:
         if message.success and node.disk_term <= term:
             _check_acknowledgement(cluster, node, effect.to, term, message.match)
@@ -99,8 +99,9 @@ def _check_transferee_is_caught_up(cluster: ClusterShadow, leader: NodeShadow, t
     the same step.
     """
     transferee = cluster.nodes.get(transferee_id)
-    # The two logs may rightly differ in two cases. The sender may have just stepped down to follow another leader. Or
-    # the node that should take over may be in a later term, and have truncated its log.
+    # Skip the two cases in which the logs may rightly differ. The sender may have just stepped down, and changed its
+    # log to follow another leader. Or the target may already be in a later term, whose leader has truncated the
+    # target's log.
     if transferee is None or leader.core.role != LEADER or transferee.disk_term > leader.core.term:
         return
     last_index = min(len(leader.digests) - 1, leader.core.durable)
@@ -143,8 +144,9 @@ def _check_acknowledgement(cluster: ClusterShadow, node: NodeShadow, leader_id: 
         if match >= len(leader_digests) or leader_digests[match] != stored[match]:
             message = f"acknowledges index {match} to {leader_id}, whose log differs up to there"
             raise_violation("match-is-true", node, message)
-    # A newer leader may have told this node to truncate its log while this acknowledgement was waiting to be sent.
-    # Entries that are about to be truncated need not survive a restart, so they are not recorded as acknowledged.
+    # Record the acknowledged index, because the node must still have those entries after a restart. But exclude entries
+    # that a pending write will truncate. A newer leader may have ordered that while this acknowledgement was waiting to
+    # be sent.
     for truncation_index in node.pending_truncations.values():
         match = min(match, truncation_index - 1)
     if match > node.acknowledged_index:

@@ -52,7 +52,9 @@ def _carries_future_term(message: Message) -> bool:
 def _is_from_valid_peer(receiver: NodeShadow, message: Message) -> bool:
     """Returns whether the receiver must take the message into account.
 
-    It may ignore a message from itself, and a message from a member whose data directory has been replaced.
+    It may ignore a message from itself. It may also ignore a member whose disk was replaced, because that node has
+    forgotten its votes and its log. The message then carries another data directory id (`incarnation`) than the one
+    that the receiver knows.
     """
     sender = next((getattr(message, name) for name in SENDER_FIELDS if hasattr(message, name)), "")
     incarnation = getattr(message, "incarnation", None)
@@ -121,13 +123,19 @@ def _record_vote_grant(node: NodeShadow, reply: VoteReply) -> None:
 
 
 def _check_higher_term_adopted(node: NodeShadow, message: Message) -> None:
-    """Checks that the node has adopted the message's higher term, unless it may ignore that vote request."""
+    """Checks that a node moves to the higher term of a message that it has received.
+
+    The exceptions are pre-votes, messages from invalid senders, and vote requests that the node may ignore to protect a
+    current leader.
+    """
     core = node.core
     if core.term >= message.term or _carries_future_term(message) or not _is_from_valid_peer(node, message):
         return
     if type(message) is RequestVote and not message.transfer:
         if node.host.clock.now() < core.bound_until:
-            # A restarted node may ignore candidates until `bound_until`, because a leader's lease may still rely on it.
+            # Before its restart, the node may have promised a leader not to vote for a while, so that the leader can
+            # serve reads from a lease. It has forgotten any such promise, so it may ignore all candidates until
+            # `bound_until`.
             return
         # A node that hears from a leader ignores candidates (Raft thesis 4.2.3).
         # With leases, the node must ignore candidates even if it no longer knows who the leader is (Raft thesis 6.4.1).
@@ -140,8 +148,8 @@ def _check_higher_term_adopted(node: NodeShadow, message: Message) -> None:
 def _check_leader_stickiness(node: NodeShadow, event: Arrived, candidate: str, grant: VoteReply) -> None:
     """Checks that a follower grants no vote within the minimum election timeout after hearing from its leader.
 
-    The rule covers pre-votes too (thesis 4.2.3 and 9.6). It is checked only for steps that handle nothing but ordinary
-    vote requests, because any other message could have ended the leader's term first.
+    The rule covers pre-votes too (thesis 4.2.3 and 9.6). It is checked only if all messages of the step are ordinary
+    vote requests. Any other message could have told the node that its leader is gone, and then it may vote at once.
     """
     core = node.core
     if not (core.limits.sticky and node.leader and node.role == FOLLOWER):
@@ -159,7 +167,7 @@ def _check_leader_stickiness(node: NodeShadow, event: Arrived, candidate: str, g
 
 
 def check_term_or_vote_change(cluster: ClusterShadow, node: NodeShadow, event: Event) -> None:
-    """Checks that a new term or vote is justified by a message of this step or by the node's own candidacy."""
+    """Checks that a node had a reason to change its term or vote: a message in this step, or its own candidacy."""
     core, previous_term = node.core, node.term
     if core.term < previous_term:
         raise_violation("monotonic", node, f"falls from term {previous_term} to {core.term}")
@@ -196,8 +204,9 @@ def check_term_or_vote_change(cluster: ClusterShadow, node: NodeShadow, event: E
 def _check_vote_respects_leases(cluster: ClusterShadow, voter: NodeShadow) -> None:
     """Checks that a vote does not break an earlier leader's read lease (Raft thesis 6.4.1).
 
-    The vote is a violation if that leader relies on this voter and would still serve reads from its lease. The leader's
-    own code is asked whether it would.
+    A leader with a lease serves reads without asking other nodes, because they have promised not to elect anyone else
+    for a while. The vote is a violation if the lease needs this voter's promise, and the leader would still serve a
+    read from it. To find out whether it would, the check calls the leader's own `may_read_by_lease`.
     """
     for leader in cluster.nodes.values():
         core = leader.core
@@ -245,8 +254,9 @@ def _lease_depends_on_voter(cluster: ClusterShadow, leader: NodeShadow, voter_id
         return False
     if promises_ns[voter_id]:
         return True
-    # This node is configured to vote at any time, so a correct leader never bases a lease on it. The lease is safe only
-    # if a quorum of other nodes has acknowledged one of the leader's heartbeats.
+    # This voter's settings let it vote at any time, so it has promised the leader nothing. The lease is then justified
+    # only if a quorum of other nodes has made such a promise, by acknowledging any heartbeat. If not, the lease wrongly
+    # relies on this voter.
     return not quorum_promise_without_voter_ns(0)
 
 

@@ -64,7 +64,7 @@ def explain_commit_without_quorum(leader: NodeShadow, holders: Sequence[str], *c
 
 
 def _is_quorum_with_non_voters(groups: VoterGroups, holders: Sequence[str], non_voters: Sequence[str]) -> bool:
-    """Returns whether `holders` would look like a quorum to a leader that wrongly counts these non-voters."""
+    """Returns whether `holders`, the nodes that store an entry, reach a quorum if `non_voters` are wrongly counted."""
     return all(2 * len({*group, *non_voters} & {*holders, *non_voters}) > len(group) for group in groups)
 
 

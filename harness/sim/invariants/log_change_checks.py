@@ -32,7 +32,8 @@ def check_requested_log_write(cluster: ClusterShadow, node: NodeShadow, effects:
     core_digests, base = node.core_digests, node.log.base
     if base != node.log_base:
         _check_new_log_base(cluster, node, base, replaces_log=persist.anew)
-    if not first:  # This write changes only the term and the vote, and no log entries.
+    if not first:
+        # The write has no first index, so it stores only the term and the vote. The log must then be unchanged.
         if core_digests[-1] != node.last_digest:
             raise_violation("form", node, UNPERSISTED_CHANGE_MESSAGE)
         return
@@ -153,7 +154,8 @@ def check_durable_snapshot(cluster: ClusterShadow, node: NodeShadow, event: Snap
         node.disk_entries = cluster.entries[1 : index + 1]
     if event.data is not None and node.core.applied == index:
         check_restored_state(cluster, node)
-        # Adopt the snapshot's index as the node's commit index. The leader committed it, so it needs no check here.
+        # A snapshot holds only committed entries, so installing it raises the node's commit index. Record that here, so
+        # that it is not checked as if the node had decided on a new commit.
         node.commit = max(node.commit, index)
         if not event.snapshot.configured[0]:
             # A joining node starts without a configuration, and learns the initial one from the snapshot.

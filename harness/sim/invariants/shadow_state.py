@@ -60,7 +60,8 @@ class ObservedHost(Protocol):
     id: str
     core: Core
     up: bool
-    # Disk writes are numbered. The host has sent all messages that waited for the writes up to this number.
+    # The number of the latest disk write that the node knows to be durable. The host has already sent all messages that
+    # were waiting for this write or an earlier one.
     persisted: int
 
     @property
@@ -76,7 +77,8 @@ class NodeShadow:
     id: str
     core: Core
     log: Log
-    # The node's own list of log hashes, starting at its compaction point. The node modifies this list in place.
+    # A reference to the list of log hashes that the node itself maintains, so it changes whenever the node's log does.
+    # It starts at the index up to which the log has been compacted.
     core_digests: Sequence[bytes]
     # Item i is the hash of the node's log up to index i. This includes writes that are not yet durable.
     digests: list[bytes] = field(default_factory=lambda: [EMPTY_LOG_DIGEST])
@@ -108,9 +110,9 @@ class NodeShadow:
     disk_term: int = 0
     disk_vote: str = ""
 
-    # The following fields track the disk writes (`Persist` requests) of the node's current process. The three dicts are
-    # keyed by the number of a pending write. They hold the hashes of the entries that it writes, the index at which it
-    # truncates the log, and the time at which it was requested.
+    # The following fields track the disk writes of the node's current process, which are numbered. `durable_persist` is
+    # the latest durable one. The three dicts map the number of each pending write to: the hashes of its entries, the
+    # index at which it truncates the log, and the time at which it was requested.
     durable_persist: int = 0
     pending_writes: dict[int, Sequence[bytes]] = field(default_factory=dict)
     pending_truncations: dict[int, int] = field(default_factory=dict)
@@ -164,7 +166,11 @@ def fingerprint_state(state: State, entry: Entry) -> StateFingerprint:
 
 
 def encode_state(state: State) -> bytes:
-    """Serializes a whole state machine for comparison. The order of sessions counts, and 1, 1.0 and true differ."""
+    """Serializes a whole state machine, so that two states can be compared as bytes.
+
+    This is stricter than Python's `==`. The client sessions must be in the same order, and the values 1, 1.0 and True
+    count as different.
+    """
     sessions = [(name, session.sequence, session.answer) for name, session in state.sessions.items()]
     return _encode_msgpack([sorted(state.data.items()), sessions])
 

@@ -89,8 +89,9 @@ from splitbrain.raftnode.storage import Recovered
 
 __all__ = ["InvariantChecker", "InvariantViolation", "ObservedHost"]
 
-# The full check of all logs gets slower as the logs grow.
-# To bound its share of the run time, it runs less often the more entries the previous full check has examined.
+# Besides the cheap checks after each step, a full check of all logs runs from time to time. It gets slower as the logs
+# grow. To keep it from dominating the run time, the number of state changes until the next full check grows with the
+# number of entries that the last one examined.
 MIN_CHANGES_BETWEEN_FULL_CHECKS = 1_000
 EXTRA_CHANGES_PER_CHECKED_ENTRY = 10
 
@@ -145,7 +146,8 @@ class InvariantChecker(StepObserver):
     def _check_state_change(self, node: NodeShadow, event: Event, effects: list[Effect]) -> None:
         """Runs the checks for each part of the node's state that this step has changed."""
         core, cluster = node.core, self.shadow
-        # A leader that commits its own removal steps down in the same step (thesis 4.2.2), but commits as a leader.
+        # Also treat the node as a leader if it stepped down during this step without a new term. That happens when it
+        # commits its own removal from the cluster (thesis 4.2.2), and that commit must be checked as a leader's.
         as_leader = core.role == LEADER or (node.role == LEADER and node.term == core.term)
         if core.issued != node.issued_persist:
             log_change_checks.check_requested_log_write(cluster, node, effects)
@@ -157,7 +159,9 @@ class InvariantChecker(StepObserver):
             index, committed = core.commit, cluster.committed_digests
             is_catching_up = not as_leader and node.commit < index < len(committed)
             if is_catching_up and index < len(node.digests) and node.digests[index] == committed[index]:
-                node.commit = index  # This is the common case: a follower commits what its leader has committed.
+                # This is a shortcut for the common case. A follower commits entries that are already known to be
+                # committed, so nothing more needs checking.
+                node.commit = index
             else:
                 commits.check_commit_change(cluster, node, event, as_leader=as_leader)
         if core.applied != node.applied:

@@ -53,8 +53,9 @@ def _check_election_safety(cluster: ClusterShadow, leaders: list[NodeShadow]) ->
 
 def _check_log_matching(nodes: list[NodeShadow], logs: LogsByNode) -> None:
     """Checks that two logs, in memory or on disk, are equal up to any entry that has the same index and term."""
-    # Maps each (index, term) to the log entry at that position and the term of the preceding entry.
-    # If two logs agree on both values at every shared position, they have equal prefixes by induction on the index.
+    # Maps each (index, term) to the entry there, and to the term of the entry before it. Comparing these two values is
+    # enough. If two logs agree on them, they also share the previous (index, term), where the same comparison is made,
+    # and so on back to index 1.
     entries_by_position: dict[tuple[int, int], tuple[Entry, int]] = {}
     all_logs = [(node, log) for node in nodes for log in (logs.get(node.id, []), node.disk_entries)]
     checked_logs: list[list[Entry]] = []
@@ -106,9 +107,10 @@ def _find_first_mismatch(log: list[Entry], expected: list[Entry]) -> int:
 
 
 def _check_follower_progress(cluster: ClusterShadow, leaders: list[NodeShadow], logs: LogsByNode) -> None:
-    """Checks each leader's matchIndex and nextIndex against its followers' disks.
+    """Checks that each follower's disk really has the entries that its leader believes it has (matchIndex).
 
-    A follower in a later term is skipped, because a newer leader may have overwritten its log.
+    A follower in a later term is skipped, because a newer leader may have overwritten its log. The leader's nextIndex
+    for each follower must also be above matchIndex.
     """
     for leader in leaders:
         for peer, progress in leader.core.progress.items():
