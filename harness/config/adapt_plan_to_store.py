@@ -31,7 +31,7 @@ from splitbrain.harness.util.text import join_with_and
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.workload import Workload
 
-# Each group lists the workloads for one data type, best first. A store gets the first workload that it supports.
+# By default, a store is tested with one workload per group: the first in the group that its adapter supports.
 DEFAULT_WORKLOAD_GROUPS = (
     ("register", "read-write"),
     ("append", "set"),
@@ -144,7 +144,7 @@ def _exclude_power_cuts_from_chaos(
     """Excludes the faults that lose unsynced data, unless the store promises to survive them or the user names them."""
     if capabilities.survives_power_cuts:
         return faults
-    # Disk failures are included because a node whose disk has failed restarts as it would after a power cut.
+    # The `disk` fault (I/O errors) also loses unsynced data, because it ends by discarding the node's unsynced writes.
     descriptions = {POWER.name: "power cuts", DISK.name: "failing disks"}
     named_types = {parse_fault_type_from_name(name.removeprefix("-")) for name in faults}
     excluded_types = [fault_type for fault_type in descriptions if fault_type not in named_types]
@@ -174,7 +174,11 @@ def _list_unsuitable_fault_types(cluster: str, capabilities: AdapterCapabilities
 
 
 def _is_suitable_fault(fault_type: str, cluster: str, capabilities: AdapterCapabilities) -> bool:
-    """Returns False if the adapter lacks methods for a fault type, or if the store may rightly lose data under it."""
+    """Returns whether this store can be tested with a fault type.
+
+    It cannot if its adapter lacks a method that the fault calls. A store that does not promise durability is also
+    spared kills and disk errors, because losing data under them would be no bug.
+    """
     if fault_type == MAINTENANCE.name:
         return bool(capabilities.maintenance)
     if fault_type in {*NODE_KILLING_TYPES, DISK.name} and not capabilities.durable:

@@ -37,6 +37,6 @@ def _estimate_needed_descriptors(plan: Plan) -> int:
         return RESERVED_FDS_PER_PROCESS + 8 * plan.nodes + plan.concurrency + plan.concurrency // plan.nodes
     # The TCP proxy needs four descriptors for each directed pair of nodes, and two sockets for each client.
     proxy_fds = RESERVED_FDS_PER_PROCESS + 4 * plan.nodes * (plan.nodes - 1) + 2 * plan.concurrency
-    # All clients may connect to the same leader.
+    # In the worst case all clients connect to one node, which then needs a socket for each of them.
     node_fds = RESERVED_FDS_PER_NODE + plan.concurrency
     return max(proxy_fds, node_fds)

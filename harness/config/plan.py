@@ -41,8 +41,8 @@ MAX_SEEDS = 2**63 - 1
 FOLDER_NAME_PATTERN = re.compile(r"[^/.\x00-\x1f\ud800-\udfff][^/\x00-\x1f\ud800-\udfff]{0,199}")
 
 COMPARISON_SIDES = ("a", "b")
-# When two builds are benchmarked against each other, the load switches between them after this many milliseconds.
-# The load switches between the builds this often, because a busy machine's speed changes within 100 ms.
+# To compare the speed of two builds, the clients use them in turns. These are the possible lengths of a turn.
+# Turns are short so that both builds see the same conditions: a busy machine's speed can change within 100 ms.
 COMPARISON_TURNS_MS = (20, 50, 100)
 COMPARISON_BASELINE_SHARE = 0.6
 MAX_COMPARISON_BASELINE_SECONDS = 9.0

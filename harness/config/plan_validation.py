@@ -130,7 +130,7 @@ def _validate_named_faults(plan: Plan) -> None:
             require_known_name(f"kind of {fault_type} fault", kind, all_variants_of(fault_type))
             continue
         require_known_name("fault", name, (*suggestions, *FAULT_NAMES_BY_KIND), suggestions)
-        # A name that is not a fault type is ambiguous here, because unique short names were expanded earlier.
+        # Short names such as `isolate-leader` were expanded if only one fault type has them, so any left are ambiguous.
         if name not in SCHEDULABLE_TYPES:
             choices = " or ".join(FAULT_NAMES_BY_KIND[name])
             raise UsageError(f"several fault types have the kind {name!r}; choose {choices}")

@@ -24,8 +24,8 @@ from splitbrain.raftnode.messages import Limits
 # Maps each clock drift that lease reads tolerate, in parts per million, to its probability. 0 turns leases off.
 LEASE_DRIFT_WEIGHTS = {0: 0.8, 110_000: 0.1, 600_000: 0.1}
 COMPACTION_PROBABILITY = 0.5
-# A simulated disk occasionally syncs slowly, and the mean duration of those slow syncs is capped at this value.
-# Longer disk stalls are injected as faults, because faults end before the liveness check and slow syncs do not.
+# A simulated disk has occasional slow syncs throughout a run. Their mean duration is at most this long.
+# Much slower syncs could make a correct cluster fail the final liveness check, so only temporary faults cause those.
 MAX_MEAN_LATE_SYNC_NS = 200 * MILLISECOND
 # If the nodes may have different Raft settings, each node either keeps the shared settings or gets its own.
 # A node with its own settings may also be disruptive, which means that it has no pre-vote and no leader stickiness.

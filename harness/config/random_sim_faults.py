@@ -20,8 +20,8 @@ FaultSpec = tuple[str, str | None, tuple[str, ...], dict[str, Any]]
 """A fault spec holds the type, kind, targets and parameters of a fault. The kind is empty if the type has only one."""
 FaultSampler = Callable[[Random, NodeIds], FaultSpec]
 
-# A sequence of faults injects a fault after every n-th event of one kind, for example after every third vote.
-# Maps each event to the most occurrences between two faults. With 12, a fault comes at least every 12th event.
+# Some faults repeat after every n-th Raft event of one kind, for example a kill after every third vote.
+# This table gives, for each kind of event, the largest n that may be drawn for "a fault after every n-th event".
 TRIGGER_EVENT_STRIDES = {
     "leader-elected": 1,
     "vote-granted": 2,
@@ -44,8 +44,8 @@ FAULTS_PER_SERIES = 10
 FAULT_FREE_END_NS = SECOND
 TRIGGER_DELAYS_NS = (0, 200 * MICROSECOND, MILLISECOND, 5 * MILLISECOND, 40 * MILLISECOND, 300 * MILLISECOND)
 FAULT_DURATIONS_NS = tuple(ms * MILLISECOND for ms in (5, 20, 100, 400, 1_000, 2_000))
-# Some faults are followed by a second fault after one of these delays, to hit a node around the time of its restart.
-# A simulated node needs 20 ms to start.
+# A fault such as a kill is sometimes followed by a second fault, after one of these delays.
+# The delays are close to the 20 ms that a simulated node needs to start, so the second fault may hit its restart.
 FOLLOW_UP_DELAYS_NS = tuple(ms * MILLISECOND for ms in (10, 25, 40, 70, 150))
 BACK_TO_BACK_PROBABILITY = 0.25
 FOLLOW_UP_PROBABILITY = 0.2
@@ -62,7 +62,7 @@ def _add_jitter(rng: Random, time_ns: int, jitter_ratio: float) -> int:
 
 
 def _draw_hold_flag(rng: Random) -> bool:
-    """Draws whether a partition holds messages back until it heals, instead of dropping them."""
+    """Randomly decides whether a partition delivers the blocked messages when it heals (True) or drops them."""
     return rng.random() < 0.4
 
 
@@ -130,7 +130,7 @@ def draw_event_triggered_faults(
     is_back_to_back = rng.random() < BACK_TO_BACK_PROBABILITY
     follow_up_name = rng.choice(FOLLOW_UP_SAMPLER_NAMES) if rng.random() < FOLLOW_UP_PROBABILITY else None
     if rng.random() < KILL_THEN_POWER_CUT_PROBABILITY and fault_type is None:
-        # The process is killed during a disk write, and its machine loses power soon after the restart.
+        # This tests two failures in a row: a node is killed at a disk write, and loses power soon after it restarts.
         event, sampler_name, follow_up_name = rng.choice(DISK_WRITE_EVENTS), "kill", "power"
     stride = rng.randint(1, TRIGGER_EVENT_STRIDES[event])
     nth_event = rng.randint(1, stride)
@@ -212,8 +212,7 @@ def draw_timed_faults(
     while at_ns < end_ns:
         until_ns = min(end_ns, at_ns + rng.choice((100, 500, 1_500, 3_000)) * rng.uniform(0.5, 1.5) * MILLISECOND)
         fault_type = rng.choice(fault_types)
-        # A node with a corrupted disk (`rot`) stays down for the rest of the run.
-        # So only one disk is corrupted, and only if the other nodes still form a majority.
+        # Bit rot keeps a node down for good, so a run gets it at most once, and only if the other nodes are a majority.
         if fault_type == "rot" and (len(node_ids) < 3 or any(fault.family == "rot" for fault in faults)):
             fault_type = "power"
         sampler = partial(_sample_fault_of_type, fault_type)

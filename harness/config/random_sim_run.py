@@ -70,9 +70,9 @@ LIMITS_CHANGE_AT_RESTART_PROBABILITY = 0.4
 QUORUM_LOSS_PROBABILITY = 0.4
 # In a run with lease reads, this is the probability that a node's clock runs too fast or too slow throughout.
 CLOCK_RATE_FAULT_PROBABILITY = 0.5
-# Lease reads tolerate a bounded clock drift. This table lists, for each bound, the clock speeds that faults may set.
-# Both are in parts per million. A clock with the value 50_000 runs 5 % fast.
-# Two skewed clocks never drift apart faster than the bound, even with the hosts' natural drift added.
+# Lease reads are safe only if clock drift is bounded. This table maps each bound to the clock errors that faults use.
+# Drift bounds and clock errors are in parts per million: a clock with an error of 50_000 runs 5 % fast.
+# The errors are small enough that any two clocks stay within the drift bound, even with their natural drift added.
 CLOCK_RATES_BY_LEASE_DRIFT = {110_000: (-50_000, 50_000), 600_000: (-500_000, -500_000, -50_000, 50_000)}
 
 ChaosOverrides = Mapping[str, Any]
@@ -154,7 +154,7 @@ def _draw_storm_run(rng: Random, overrides: ChaosOverrides) -> ChaosConfig:
     events = [event for event in TRIGGER_EVENT_STRIDES if event not in {"configured", *SNAPSHOT_EVENTS}]
     if rng.random() < STORM_TRANSFER_PROBABILITY and node_count > 1:
         faults += draw_timed_faults(rng, node_ids, seconds, ("transfer",), rng.uniform(0.5, 3.0))
-        # Listing the event three more times makes leadership transfers trigger about a quarter of the fault sequences.
+        # Each series of faults is triggered by a random entry of `events`. Extra copies make transfers more likely.
         events += [TRANSFER_EVENT] * 3
     else:
         events.remove(TRANSFER_EVENT)
@@ -208,7 +208,11 @@ def _draw_uniform_run(rng: Random, overrides: ChaosOverrides) -> ChaosConfig:
 
 
 def _draw_lying_disk_run(rng: Random, overrides: ChaosOverrides) -> ChaosConfig:
-    """Makes one disk ignore its syncs, and cuts the power of all nodes just after operations have succeeded."""
+    """Generates a run that is meant to lose data, in order to prove that the checks can detect a loss.
+
+    One disk reports success for syncs that it does not perform. All nodes then repeatedly lose power, each time just
+    after a client operation has succeeded.
+    """
     chaos = _draw_storm_run(rng, overrides)
     node_ids = _make_node_ids(chaos.nodes)
     end_ns = last_fault_end_ns(chaos.seconds)
@@ -258,7 +262,10 @@ def _add_membership_changes(rng: Random, chaos: ChaosConfig) -> ChaosConfig:
 
 
 def _add_snapshot_faults(rng: Random, chaos: ChaosConfig) -> ChaosConfig:
-    """Adds faults that end or start when a snapshot is taken or installed."""
+    """Adds faults that test snapshots, such as isolating a node until it needs a snapshot to catch up.
+
+    Other faults start right after a node has taken or installed a snapshot.
+    """
     node_ids = _make_node_ids(chaos.nodes)
     faults = list(chaos.faults)
     if rng.random() < OUTAGE_UNTIL_SNAPSHOT_PROBABILITY:
@@ -269,7 +276,10 @@ def _add_snapshot_faults(rng: Random, chaos: ChaosConfig) -> ChaosConfig:
 
 
 def _adapt_faults_to_leases(rng: Random, chaos: ChaosConfig, lease_drift: int) -> ChaosConfig:
-    """Replaces clock jumps and freezes, which leases cannot survive, with clock rates within the drift bound.
+    """Adjusts the faults of a run in which the leader serves reads under a lease.
+
+    Even correct leases break if a clock jumps or stops. So the clock faults are replaced with clocks that run too fast
+    or too slow, but stay within the drift that the leases tolerate.
 
     Lease bugs show when a leader is replaced soon after its last heartbeat, so faults that cause this are added too.
     """
@@ -290,7 +300,10 @@ def _adapt_faults_to_leases(rng: Random, chaos: ChaosConfig, lease_drift: int) -
 
 
 def _add_mixed_limits(seed: int, rng: Random, chaos: ChaosConfig) -> ChaosConfig:
-    """Gives each node its own Raft settings, and sometimes makes a majority lose their disks after the run."""
+    """Gives each node its own random Raft settings, such as timeouts and batch sizes.
+
+    Some of these runs also test disaster recovery: a majority of the nodes lose their disks after the run.
+    """
     shared = chaos.conditions.limits
     has_membership_changes = any(fault.family == MEMBERS.name for fault in chaos.faults)
     node_limits = tuple(

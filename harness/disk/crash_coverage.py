@@ -43,10 +43,10 @@ KILLING_FAULT_KINDS = frozenset({"kill", "power"})
 WRITE_CALL = "write"
 CALL_KINDS = ("rename", "create", "unlink", "truncate", "allocate", "sync", WRITE_CALL)
 
-# Crashes are tried in order of their cost, lowest first.
+# Each possible crash gets a score, called its cost. Those likely to find a bug cost less and are tried first.
 # This table holds the base cost of each way to crash a node, with one column for each system call in `CALL_KINDS`.
-# Renames, unlinks and creates are promising places for a crash, because they lie between the updates of two files.
-# A crash at a sync matters only if it is a power cut, because a killed process loses no written data.
+# Renames, unlinks and creates are often steps of a change to several files, which a crash there leaves half done.
+# At a sync, a power cut is more useful than a kill, because only a power cut loses data that is not yet synced.
 METHOD_COSTS = {
     method: dict(zip(CALL_KINDS, costs, strict=True))
     for method, costs in {
@@ -58,47 +58,47 @@ METHOD_COSTS = {
         "error in": (1, 1, 2, 2, 1, 0, 0),
     }.items()
 }
-# Crashes with a low cost are tried first. This cost is added if the call also occurs in a more common node state.
+# This penalty delays a crash at a call that can be tested in a simpler setting, such as a log sync during a compaction.
 INHERITED_POINT_COST = 2
-# This cost postpones crashes at calls on temporary files, which the store removes right after it creates them.
+# This penalty delays crashes at temporary files that the store removes right after it creates them.
 SCRATCH_FILE_COST = 3
-# This cost postpones a crash if a similar one was tried, such as a kill before the same call instead of after it.
+# This penalty delays a crash at a call that was already tested in another way, such as before instead of after it.
 OTHER_METHOD_TRIED_COST = 5
 # Each repetition of a crash adds this cost. The cheapest crash is tried first, so untried crashes are preferred.
 REPEAT_COST = 12
-# This cost postpones a crash for each violation that it has led to, so that runs rarely repeat a known bug.
+# This penalty is added each time that a crash has exposed a bug, so that later runs look for other bugs instead.
 VIOLATION_COST = 4 * REPEAT_COST
-# If a crash has exposed a bug, similar crashes probably expose the same bug, so this cost postpones them.
-# Similar crashes are those at the previous or next system call, and those at the same call in another node state.
+# This penalty delays crashes that resemble one that has exposed a bug, because they would probably find the same bug.
+# Two crashes are alike if they hit consecutive calls, or the same call once in a leader and once in a follower, say.
 RELATED_VIOLATION_COST = REPEAT_COST
-# This cost postpones a crash each time that a fault waited for its system call and the node never made that call.
-# The cost of these failed waits is dropped as soon as a node makes the system call again.
+# This penalty delays a crash at a system call that earlier faults waited for in vain, since such waits waste time.
+# The penalty for waiting in vain is reset as soon as a node is seen to make that system call again.
 MISS_COST = 6
-# On a serving node, crashes that cost at most this much are tried before the search looks for unknown system calls.
+# Crashes up to this cost are so likely to find a bug that a serving node tries them before looking for unknown calls.
 PROMISING_COST = 2
-# To discover unknown system calls, some attempts skip all crashes whose cost exceeds a limit.
-# Maintenance has a higher limit, because it runs again after a crash, and so reveals all its system calls anyway.
+# A crash hides all later system calls. So while unknown calls are sought, only crashes up to a cost limit are allowed.
+# That cost limit is higher during maintenance, which is rerun after a crash and so shows its later calls anyway.
 EXPLORATION_COST_LIMITS = {NodePhase.MAINTENANCE: 1}
-# One in this many attempts to crash a serving node skips the common system calls, in order to reach rare ones.
+# One in this many attempts on a serving node lets frequent calls such as log syncs pass, to reach the rare calls.
 ATTEMPTS_PER_EXPLORATION = 4
 # A system call is typical of a phase, such as restarting, if at least this fraction of the attempts there saw it.
 TYPICAL_POINT_FRACTION = 1 / 4
 
-# The phase in which a node is crashed, such as restarting or catching up, is selected by weighted round robin.
-# A phase with a higher weight is selected less often. Rarely executed code has the most bugs, so its weight is low.
-# The phase `restart` is selected rarely, because most crash faults also crash the node during its restart.
-# The phase `quorum` is selected more often than `catch-up`, because it allows only one crash per fault.
+# Crashes take turns among the node's phases, such as restarting. A phase with twice the weight gets half the turns.
+# Rarely executed code, such as catching up, has the most bugs. Its weight is low, so that it gets more crashes.
+# Plain restarts get few turns, because most crash faults crash the node again during its restart anyway.
+# `QUORUM` gets more turns than `CATCH_UP`, because it crashes the node once per turn instead of several times.
 PHASE_WEIGHTS = {NodePhase.CATCH_UP: 0.7, NodePhase.QUORUM: 0.45, NodePhase.FOLLOWER: 3.0, NodePhase.RESTART: 3.0}
 DEFAULT_PHASE_WEIGHT = 1.5
-# It takes long to make a node lag or to set up a bare quorum, so these phases are mostly used for kills and power cuts.
+# These phases take long to set up, because other nodes must first get ahead of the node or be taken down.
 SLOW_PHASES = frozenset({NodePhase.CATCH_UP, NodePhase.QUORUM})
-# Stalls, I/O errors and crashes at writes select the phases in `SLOW_PHASES` this many times less often.
+# Stalls, I/O errors and crashes at write(2) use the phases that take long to set up this many times less often.
 SLOW_PHASE_WEIGHT_FACTOR = 8
-# A phase, such as restarting, is selected this many times less often once all its system calls have been tried.
+# A phase, such as restarting, gets this many times fewer crashes once nodes were crashed at all its system calls.
 EXHAUSTED_PHASE_WEIGHT_FACTOR = 2
 # A phase, such as restarting, is selected this many times less often if all its crashes would repeat known bugs.
 FAILING_PHASE_WEIGHT_FACTOR = 8
-# If an attempt fails to crash the node, its phase counts as selected this many times, so other phases go next.
+# An attempt in which the node never crashed uses up this many of its phase's turns, so that other phases go next.
 SELECTIONS_PER_ATTEMPT_WITHOUT_CRASH = 3
 
 
@@ -139,7 +139,7 @@ class PointRecord(msgspec.Struct, omit_defaults=True):
 
     # `tries` maps each way to crash the node, such as "kill before", to the number of such crashes at this call.
     tries: dict[str, int] = {}
-    # `miss_count` is the number of crash attempts that waited in vain for this call since a node last made it.
+    # `miss_count` counts the faults that waited to crash a node at this call, which never came. Seeing it resets this.
     miss_count: int = msgspec.field(default=0, name="misses")
     seen_count: int = msgspec.field(default=0, name="passes")
     previous_point: str | None = msgspec.field(default=None, name="follows")
@@ -154,7 +154,7 @@ class PhaseRecord(msgspec.Struct):
     # `exploration_count` counts how often a node finished this phase without a crash, which reveals all its calls.
     exploration_count: int = msgspec.field(default=0, name="empty_visits")
     # `selection_counts` says how often each kind of crash, such as "kill" or "power", was attempted in this phase.
-    # All crashes at write(2) and similar calls are counted under the key "write", whatever their kind.
+    # Crashes at write(2) and similar calls share the key "write", whether they are kills or I/O errors.
     selection_counts: dict[str, int] = msgspec.field(default_factory=dict, name="turns")
     points: dict[str, PointRecord] = {}
 
@@ -226,7 +226,11 @@ class CoverageRecord(msgspec.Struct):
                 record.violation_count = 0
 
     def violation_costs(self, phase: NodePhase) -> Counter[str]:
-        """Returns a penalty for each file system call at which a crash would probably repeat a known violation."""
+        """Returns a penalty for each file system call, to steer later crashes away from bugs that are already known.
+
+        A call is penalized most if a crash at it, in this phase, has led to a violation. Smaller penalties go to the
+        calls just before and after it, and to calls that have led to a violation in another phase.
+        """
         costs: Counter[str] = Counter()
         for failed_phase, phase_record in self.phases.items():
             for point, record in phase_record.points.items():
@@ -246,11 +250,11 @@ class CrashChoice(msgspec.Struct, frozen=True):
 
     phase: NodePhase
     # `methods` maps a call, such as `sync wal/*.wal`, to the way to crash the node there, such as "kill before".
-    # A key of `methods` without a path, such as "sync", covers every sync on a path that was not seen before.
+    # A key without a path, such as "sync", matches every sync that has no key of its own and is not in `avoid`.
     methods: dict[str, str]
     # `avoid` holds the known file system calls at which the node must not be crashed this time.
     avoid: frozenset[str] = frozenset()
-    # `wanted` lists the system calls at which the crash is expected. If no crash happens, they count as missed.
+    # `wanted` lists the known calls that should trigger the crash. If none occurs, later attempts wait for them less.
     wanted: tuple[str, ...] = ()
 
     def method_at(self, point: str) -> str | None:
@@ -300,11 +304,12 @@ class CrashCoverage:
     def choose_next_crash(
         self, phases: Sequence[NodePhase], methods: Sequence[str], *, writes: bool = False
     ) -> CrashChoice:
-        """Chooses the next crash: a phase of the node, such as restarting, and the file system calls to crash it at.
+        """Chooses where to crash a node next, and prefers places that are untried and likely to expose a bug.
 
-        The phase is selected by weighted round robin, and the first phase wins a tie. Within the phase, the calls with
-        the lowest cost are chosen. If `writes` is True, only write(2) and similar calls are considered. If it is False,
-        only the other calls are.
+        First it picks what the node will be doing (its phase), such as restarting. The phases take turns by weighted
+        round robin, and the first phase wins a tie. Then it picks the most promising file system calls of that phase.
+
+        If `writes` is True, only write(2) and similar calls are considered. If it is False, only the other calls are.
         """
         call_kinds = [call for call in CALL_KINDS if (call == WRITE_CALL) == writes]
         fault_kind = WRITE_CALL if writes else parse_fault_kind_from_crash_method(methods[0])
@@ -322,7 +327,7 @@ class CrashCoverage:
             extra_costs[point] += INHERITED_POINT_COST
         for point in self._phase_record(phase).scratch_file_points.intersection(candidates):
             extra_costs[point] += SCRATCH_FILE_COST
-        # The entries of `call_kinds`, such as "sync", stand for calls on paths that have not been seen yet.
+        # Bare call names such as "sync" are rated too, so that a node can be crashed on a file that is not known yet.
         cheapest = {
             point: _find_cheapest_method(point, known_points.get(point), methods, extra_costs[point])
             for point in (*candidates, *call_kinds)
@@ -341,12 +346,13 @@ class CrashCoverage:
         return CrashChoice(phase, chosen_methods, frozenset(candidates) - chosen_methods.keys(), wanted_points)
 
     def _weighted_selection_count(self, phase: NodePhase, fault_kind: str) -> float:
-        """Returns a score for a phase, such as restarting. The next crash happens in the phase with the lowest score.
+        """Returns a score that decides whose turn it is among the node's phases, such as restarting or leading.
 
-        The phase with the lowest value is selected next.
+        The score is about the number of turns that the phase has had, times its weight. The next crash happens in the
+        phase with the lowest score.
 
-        A phase is still selected sometimes after all its calls were tried. A crash at a frequent call, such as the sync
-        of the log, interrupts different operations each time.
+        A phase still gets some turns after all its calls were tried, because a crash at a frequent call, such as the
+        sync of the log, interrupts different operations each time.
         """
         record = self._phase_record(phase)
         weight = PHASE_WEIGHTS.get(phase, DEFAULT_PHASE_WEIGHT)
@@ -378,19 +384,19 @@ class CrashCoverage:
         return self._record.phases.get(phase) or PhaseRecord()
 
     def _find_inherited_points(self, phase: NodePhase) -> set[str]:
-        """Returns the file system calls that are not specific to this phase, because they also occur in a simpler one.
+        """Returns the file system calls that are less worth a crash in this phase, because a simpler phase tests them.
 
-        For example, a node restarts before it catches up, so the calls of a restart also appear in the catch-up phase.
-        Likewise, a node serves after a start and during maintenance.
+        For example, a node keeps syncing its log during a compaction. Crashing an ordinary serving node already tests
+        that sync, so crashes during a compaction should go to the compaction's own calls. In the same way, a node
+        restarts before it catches up, so the catch-up phase includes the calls of a plain restart.
 
-        A call that directly follows a call specific to this phase belongs to the same work, so it is not returned.
+        A call that directly follows one of the phase's own calls is part of the same work, so it is not returned.
         """
         if phase in SERVING_PHASES or phase == NodePhase.FIRST_START:
             return set()
         typical_points = {point for serving in SERVING_PHASES for point in self._phase_record(serving).typical_points}
         if phase == NodePhase.CATCH_UP:
-            # A node that catches up stores the missed updates with the same calls that it makes while it serves.
-            # So the calls of a serving node count as specific to the catch-up, even if a restart makes them too.
+            # Ordinary calls such as log syncs stay worth a crash here, because they store the updates that were missed.
             typical_points = self._phase_record(NodePhase.RESTART).typical_points - typical_points
         known_points = self._phase_record(phase).points
         specific_points = known_points.keys() - typical_points

@@ -36,23 +36,23 @@ class TrapMode(enum.StrEnum):
     """Says what happens to the system call at which a node is to be crashed: it is blocked, completed or failed."""
 
     BEFORE = "before"  # The call is blocked, and so are all later calls on the node's files.
-    AFTER = "after"  # The call is executed, and then the process stops.
+    # With `AFTER`, the call completes, and the process is then stopped so that it can be killed at that spot.
+    AFTER = "after"
     FAIL = "fail"  # The call returns an error.
 
 
 class TrapSpec(msgspec.Struct, frozen=True):
     """Describes a breakpoint (trap) on file system calls: at which calls it stops the node, and in which way."""
 
-    # `mode` says how to stop the node at a call that has no entry in `modes`. With None, such calls run normally.
+    # `mode` is the default way to stop the node, for calls that `modes` does not list. None lets those calls run.
     mode: TrapMode | None
     avoid: frozenset[str] = frozenset()
     only: str | None = None
-    # `pattern` restricts the trap to the calls that match a glob, such as `sync wal/*.wal`.
-    # User-written tests choose where to crash a node with such a glob; see `crash_point_matches_glob`.
+    # If `pattern` is set, only calls that match this glob can stop the node. An example is `sync wal/*.wal`.
     pattern: str | None = None
     # Each key of `modes` is a call with a path, such as `sync wal/*.wal`, or a call on any path, such as "sync".
     modes: dict[str, TrapMode] = {}
-    # The calls in `startup` are ignored while the node is starting, which is until `Disks.end_startup` is called.
+    # The calls in `startup` can stop the node only after it has finished starting (see `Disks.end_startup`).
     startup: frozenset[str] = frozenset()
 
     def mode_at(self, point: str) -> TrapMode | None:
@@ -84,7 +84,7 @@ class TrapState(msgspec.Struct, frozen=True):
     seen: tuple[str, ...]
     # `repeats` counts how many calls in a row, up to now, were repetitions of calls in `seen`.
     repeats: int = 0
-    # `has_stopped` becomes True once the chosen call has completed and the process is stopped (`TrapMode.AFTER`).
+    # If the node is to be killed after a call, `has_stopped` says that the call is done and the process is stopped.
     has_stopped: bool = False
 
 

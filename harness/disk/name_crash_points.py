@@ -79,7 +79,8 @@ class CrashPointNamer:
             if kind == "open":
                 kind = _call_kind_of_open(listener, call, exists=exists)
         except (OSError, OverflowError):
-            return None  # The process was killed, or the kernel is going to reject the arguments.
+            # The path cannot be read if the process has died or the arguments are invalid. No file changes then.
+            return None
         if kind is None or (kind == "create" and exists) or (kind == "unlink" and not exists):
             return None
         return f"{kind} {replace_path_counters_with_wildcards(str(relative_path))}"

@@ -29,7 +29,7 @@ def copy_sparse_file(source_fd: int, target_path: Path) -> None:
     boundaries = [0, *itertools.chain(*data_ranges), size]
     holes = zip(boundaries[::2], boundaries[1::2], strict=True)
     with open_or_create_file(target_path) as target_fd:
-        # Overwriting cannot clear old data where the source now has a hole, so such a target must be emptied first.
+        # Holes are not copied, so the target is emptied first if it has old data where the source has a hole.
         if any(any(_iter_data_ranges(target_fd, start, end)) for start, end in holes):
             os.ftruncate(target_fd, 0)
         if os.fstat(target_fd).st_size != size:

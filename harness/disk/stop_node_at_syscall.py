@@ -33,7 +33,7 @@ class CrashTrap:
         self._seen_points: dict[str, None] = {}  # This dict serves as an ordered set.
         self._calls_since_new_point = 0
         self._fired_at: str | None = None
-        # This seccomp listener identifies the stopped process, because each start of the node gets a new listener.
+        # Each start of the node has its own seccomp listener, so this one tells which start the breakpoint has stopped.
         self._fired_listener: SeccompListener | None = None
         self._stopping_thread_id: int | None = None
         self._blocked_calls: list[tuple[SeccompListener, SystemCall]] = []

@@ -22,13 +22,13 @@ from splitbrain.harness.disk.sparse_files import (
     open_or_create_file,
 )
 
-# Copying a file after its syncs may take at most this fraction of the wall-clock time.
+# A file is copied when it is synced, which blocks the store. So copying may take at most this fraction of the time.
 MAX_COPY_TIME_FRACTION = 0.01
-# Even a small file is copied at most once in this interval, on average.
+# However fast the copying is, two copies of a file are on average at least this far apart.
 MIN_COPY_INTERVAL_SECONDS = 0.25
-# Copying files is rate-limited. Bursts of this many seconds are allowed, so a rare sync is always copied at once.
+# An idle file saves up this many seconds of its copying rate limit, so that occasional syncs are copied at once.
 COPY_BURST_SECONDS = 2.0
-# A file that is synced very often is copied once its syncs pause this long. An earlier copy would be stale at once.
+# While a file is synced nonstop, copying waits for a pause this long, since the next sync would outdate the copy.
 MIN_SYNC_PAUSE_SECONDS = 0.1
 CHANGE_SURVIVAL_PROBABILITY = 0.5
 
@@ -53,7 +53,7 @@ class DurableFile:
 
         If the file is synced very often, the copy is postponed unless `copy_now` is true.
         """
-        # The copy is marked as pending first. If copying fails, it is then retried before the next power cut.
+        # The flag stays set if copying fails, so that the copy is tried again before the next power cut.
         self.has_deferred_sync = True
         if copy_now or not self.try_defer_sync():
             self.update_copy()
@@ -91,7 +91,7 @@ class DurableFile:
             if current_size > synced_size:
                 lost_blocks += self._copy_surviving_appends(copy_fd, synced_size, current_size, rng)
             elif current_size < synced_size:
-                # A lost truncation counts as one lost block. A synchronous write makes the truncation durable too.
+                # An unsynced truncation survives by chance, or always if there was also a synchronous write.
                 if self.sync_written_blocks or _does_change_survive(rng):
                     os.ftruncate(copy_fd, current_size)
                 else:
@@ -113,9 +113,9 @@ class DurableFile:
         return lost_blocks
 
     def _copy_surviving_appends(self, copy_fd: int, synced_size: int, current_size: int, rng: Random | None) -> int:
-        """Keeps a random prefix of the unsynced appended data, and returns the number of lost blocks.
+        """Simulates a power cut for the data appended since the last sync: only a random prefix of that data survives.
 
-        The prefix always includes all synchronous writes.
+        The prefix always includes all synchronous writes, since those are durable. Returns the number of lost blocks.
         """
         random_size = rng.randint(synced_size, current_size) if rng else synced_size
         sync_written_size = (max(self.sync_written_blocks, default=-1) + 1) * BLOCK_BYTES

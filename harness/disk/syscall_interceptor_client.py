@@ -44,7 +44,7 @@ class DiskDaemonClient:
 
     def __init__(self, error_log: IO[bytes], on_error: Callable[[BaseException], None]) -> None:
         """Creates a client whose daemons start on demand. `on_error` is called if a daemon exits unexpectedly."""
-        # The file descriptor is duplicated, because daemons start later, when the caller may have closed its file.
+        # Daemons start later and write to this log. The caller may have closed it by then, so its descriptor is copied.
         self._error_log = open(error_log.name, "ab", opener=lambda *_: os.dup(error_log.fileno()))  # noqa: SIM115
         self._on_error = on_error
         self._daemons: dict[str, DaemonProcess] = {}

@@ -52,7 +52,7 @@ class NodeDisk:
         self._loop = loop
         self._data_folder = data_folder
         self._durable_state = DurableState(data_folder)
-        # This error is set if recording a sync has failed. A power cut could then wrongly discard synced data.
+        # This says why a sync could not be recorded, if that happened. A power cut is then refused as unreliable.
         self._tracking_error: str | None = None
         self._sync_faults: list[SyncFault] = []
         self._delayed_syncs: dict[Timer, InterceptedSync] = {}
@@ -62,9 +62,12 @@ class NodeDisk:
         self._trap = CrashTrap(data_folder, self._handle_untrapped_call)
 
     def attach_launcher(self, launcher_socket: socket.socket, pending_trap: dict[str, Any] | None) -> None:
-        """Starts to intercept the calls of a node, as soon as the node's launcher has sent its seccomp listener.
+        """Starts to intercept the file system calls of a node that is being launched.
 
-        `pending_trap` is a breakpoint on the node's file system calls that was requested before this daemon started.
+        The launching process installs a seccomp filter, and sends the filter's listener descriptor over the socket. The
+        node's calls then arrive on that descriptor.
+
+        `pending_trap` is a breakpoint on those calls that was requested before this daemon started.
         """
         if pending_trap is not None:
             self.arm_trap(pending_trap)
@@ -74,7 +77,8 @@ class NodeDisk:
         """Reads the launcher's reply: the file descriptor of the seccomp listener, or an error message."""
         try:
             error_message, listener_fds, _, _ = socket.recv_fds(launcher_socket, MAX_LAUNCHER_MESSAGE_BYTES, 1)
-        except ConnectionResetError:  # The node was killed before its launcher had read the filter.
+        except ConnectionResetError:
+            # The socket is reset if the process that launches the node was killed early, so no reply will come.
             error_message, listener_fds = b"", []
         self._loop.set_reader(launcher_socket.fileno(), None)
         launcher_socket.close()
@@ -95,7 +99,7 @@ class NodeDisk:
             self._trap.handle_syscall(listener, call)
 
     def _close_listener(self, listener: SeccompListener) -> None:
-        """Drops the blocked calls of a node whose processes have all exited."""
+        """Cleans up after a node has exited: forgets its delayed and blocked system calls, and closes its listener."""
         self._loop.set_reader(listener.fd, None)
         for timer, sync in list(self._delayed_syncs.items()):
             if sync.listener is listener:
@@ -127,9 +131,9 @@ class NodeDisk:
             self._record_and_continue_sync(sync)
 
     def _try_fsync_fast_path(self, call: SystemCall) -> bool:
-        """Cheaply handles an fsync of a file that is synced very often. Returns False for any other call.
+        """Handles the most common intercepted call quickly: an fsync of a file that is synced very often.
 
-        Such an fsync is the most common intercepted call.
+        The sync is only noted, and the file is copied later. Returns False if the call needs the full handling.
         """
         if call.name not in FSYNC_SYSCALLS or self._sync_faults:
             return False
@@ -146,7 +150,8 @@ class NodeDisk:
         try:
             self._durable_state.record_deferred_names()
         except FileNotFoundError:
-            pass  # The node has removed its data folder.
+            # If the node has removed its data folder, there are no file names left to record.
+            pass
         except OSError as error:
             self._tracking_error = f"the synced names could not be listed: {error}"
 
@@ -156,7 +161,7 @@ class NodeDisk:
         except (FileNotFoundError, ProcessLookupError, OverflowError, struct.error):
             pass  # The process was killed, or the call has invalid arguments that the kernel will reject.
         except OSError as error:
-            # Reading the process's memory fails with EIO for an invalid pointer, which the kernel will also reject.
+            # EIO means that the call's pointer is invalid. Such a call fails and syncs nothing, so it is ignored.
             if error.errno != errno.EIO:
                 self._tracking_error = f"it is not known what {call.name} has synced: {error}"
         return []
@@ -181,15 +186,16 @@ class NodeDisk:
         continued_at = time.monotonic()
         sync.listener.continue_call(sync.call)
         for effect in effects_on_new_files:
-            # If the file never appears, the node has probably renamed it already.
-            # The renamed file cannot be identified, so all new files are treated as opened with O_DSYNC.
+            # If a file that was created with O_DSYNC cannot be found, the node has probably renamed it already.
+            # Any new file could be the renamed one, so writes to all new files count as durable, to be safe.
             if not self._record_effect_after_creation(effect):
                 self._durable_state.assume_sync_writes_for_new_files(continued_at)
 
     def _record_effect_after_creation(self, effect: SyncEffect) -> bool:
-        """Waits until open(O_DSYNC) has created its file, and records that all writes to that file are durable.
+        """Handles an open() that creates a file with O_DSYNC, a flag that makes every write to the file durable.
 
-        Returns False if the file does not appear in time.
+        The file does not exist until the call has run, so this method waits for it before it records the flag. Returns
+        False if the file does not appear in time.
         """
         deadline = time.monotonic() + FILE_CREATION_TIMEOUT_SECONDS
         while not self._try_record_effect(effect):
@@ -208,7 +214,7 @@ class NodeDisk:
             else:
                 self._durable_state.record_sync(effect.path)
         except (FileNotFoundError, ProcessLookupError):
-            # The node was killed or the file is missing. A plain fsync then has no data to record.
+            # An fsync of a missing file saves nothing. But open(O_DSYNC) may yet create the file, and needs a retry.
             return not effect.is_sync_write
         except OSError as error:
             self._tracking_error = f"the synced data could not be copied: {error}"
@@ -304,5 +310,6 @@ class DiskDaemon(RpcServer):
 
 
 def main() -> None:
-    raise_file_limit()  # `DurableState` keeps every file of the node open.
+    # The daemon keeps every file of the node open, which may exceed the default descriptor limit.
+    raise_file_limit()
     DiskDaemon(socket.socket(fileno=os.dup(0))).serve_until_disconnected()

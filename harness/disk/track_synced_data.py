@@ -65,12 +65,12 @@ class DurableState:
         # `_journaled_names` holds the paths that would survive a power cut on a journaling file system such as ext4.
         self._journaled_names: dict[Path, os.stat_result] = {}
         self._symlink_targets: dict[Path, Path] = {}
-        # A modification time of 0 means that the directory may have changed since it was listed.
+        # Unchanged directory mtimes let a sync skip listing the folder. An mtime too recent to trust is stored as 0.
         self._directory_mtimes_ns: dict[str, int] = {}
         self._strict_names = DurableNames(data_folder)
         # `_files` includes removed files, which a power cut can bring back if their directory was not synced.
         self._files: dict[Inode, DurableFile] = {}
-        # A store may sync a file while it is outside the data folder, and move the file into the folder later.
+        # This set remembers files that were synced outside the data folder, in case the store moves them into it.
         self._synced_unnamed_inodes: set[Inode] = set()
         self._is_power_cut_expected = False
         self._has_deferred_names = False
@@ -99,7 +99,10 @@ class DurableState:
                 file.update_copy()
 
     def cancel_power_cut(self) -> None:
-        """Undoes `prepare_power_cut`, so that files which are synced very often are again copied only now and then."""
+        """Returns to the cheaper way of tracking syncs, because no power cut is expected any more.
+
+        `prepare_power_cut` makes every sync copy its file. After this call, frequent syncs copy it only now and then.
+        """
         self._is_power_cut_expected = False
 
     def try_defer_sync(self, inode: Inode) -> bool:
@@ -165,9 +168,10 @@ class DurableState:
             file.are_all_writes_synchronous = True
 
     def assume_sync_writes_for_new_files(self, since_time: float) -> None:
-        """Treats all files that have appeared since a `time.monotonic` value as opened with O_DSYNC.
+        """Treats every write to a recently created file as durable, so that a power cut cannot wrongly discard it.
 
-        This is the fallback for a file that was opened with O_DSYNC, but renamed before the daemon could identify it.
+        This is needed if a file was opened with O_DSYNC, but renamed before the daemon could identify it. It could then
+        be any file that has appeared since `since_time`, which is a `time.monotonic` value.
         """
         self._update_journaled_names()
         for file in self._files.values():
@@ -214,7 +218,7 @@ class DurableState:
                     self._track_file(self._data_folder / path)
 
     def _are_directories_unchanged(self) -> bool:
-        """Returns whether the modification times prove that no name has changed since the last listing."""
+        """Returns True if directory mtimes show that no file was created, renamed or removed since the last scan."""
         if not self._directory_mtimes_ns:
             return False
         try:
@@ -232,8 +236,7 @@ class DurableState:
         while True:
             listed_at_ns = time.time_ns()
             names = dict(_walk_folder(self._data_folder))
-            # A directory listing can miss a file that is being renamed at that moment.
-            # So if a known file is missing, the folder is listed again until two listings in a row agree.
+            # A listing can miss a file during its rename. So if one is missing, it repeats until two listings agree.
             listed_inodes = {inode_from_stat_result(status) for status in names.values()}
             if expected_inodes <= listed_inodes or names.keys() == previous_names.keys():
                 return listed_at_ns, names

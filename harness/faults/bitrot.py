@@ -69,7 +69,7 @@ def file_size_without_trailing_zeros(path: Path) -> int:
             # SEEK_DATA fails with ENXIO when there is no more data after the offset.
             if error.errno != errno.ENXIO:
                 raise
-        # POSIX_FADV_RANDOM turns off read-ahead, which would otherwise read into the holes.
+        # Read-ahead is turned off, because holes that it loads into the page cache would later look like data.
         os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_RANDOM)
         for start, end in reversed(extents):
             for offset in reversed(range(start, end, READ_CHUNK_BYTES)):
@@ -127,13 +127,13 @@ def _run_real_bit_rot(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fau
 
     def restore_bit_and_start_node() -> None:
         if bit_flip:
-            # A node that is still starting may not have read the damaged byte yet.
+            # The bit is restored only once the node serves or has exited, so that its startup gets to read the damage.
             deadline = time.monotonic() + START_TIMEOUT_SECONDS
             while not node.is_serving and node.runtime.exit_status() is None and time.monotonic() < deadline:
                 lifecycle.sleep_ns(START_POLL_INTERVAL_NS)
             bit_flip.restore_bit()
             _mark_files_durable(ctx, node.name)
-            # A node that has exited because of the damage is marked as down here, so that the code below restarts it.
+            # The damage may have made the node exit. This call marks it as down, which lets `start` below restart it.
             node.claim_unexpected_exit()
         node.forbid_exit(lifecycle.fault.id)
         node.start()
@@ -160,7 +160,7 @@ def _run_real_bit_rot(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fau
 def _mark_files_durable(ctx: FaultContext, node: str) -> None:
     """Makes a change to a node's files durable, so that a later power cut does not undo it."""
     if ctx.optional_disks is not None:
-        # If syncs cannot be tracked on this machine, there are no power cuts, so the error can be ignored.
+        # This call fails only where power cuts are impossible too. Nothing can undo the change there, so that is fine.
         with contextlib.suppress(HostError):
             ctx.disks.start_tracking_syncs(node)
 
@@ -201,7 +201,7 @@ BIT_ROT = FaultType(
     real=RealImplementation(_run_real_bit_rot, can_target=lambda node: not node.is_down),
     simulated=SimulatedImplementation(_inject_simulated_bit_rot, _heal_simulated_bit_rot),
     schedule_policy=SchedulePolicy(
-        # The gap is longer than any run (one day), so that each run corrupts only one node.
+        # The gap between two of these faults is a whole day, so a run gets only one, and only one node is corrupted.
         FaultTimeRanges(
             duration_seconds=(2.0, 3.0),
             gap_seconds=(86_400, 86_400),

@@ -148,8 +148,7 @@ def get_scheduling_rules(fault_type: str, fault_names: Iterable[str]) -> Schedul
 def any_fault_needs_fsync_interception(fault_types: Collection[str]) -> bool:
     """Returns whether any of the fault types needs the nodes' fsync calls to be intercepted from their first start."""
     if COMPOUND.name in fault_types:
-        # Some compound faults need fsync to be intercepted, so interception is requested for the whole type.
-        # Setting `needs_sync_tracking` instead would disable all compound faults where interception is impossible.
+        # Only some compound faults need interception. `needs_sync_tracking` is not used, as it would make all need it.
         return True
     implementations = [FAULT_TYPES[name].real for name in fault_types]
     return any(real and real.needs_sync_tracking for real in implementations)

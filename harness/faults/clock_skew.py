@@ -59,7 +59,7 @@ Result = TypeVar("Result")
 
 
 def apply_to_node_clocks(node: ClusterNode, operation: Callable[[ProcessClocks], Result]) -> dict[int, Result]:
-    """Suspends the node, and calls `operation` with the clocks of each of its processes.
+    """Reads or changes a node's clocks by calling `operation` on each of its processes, while the node is suspended.
 
     Returns the results by process id, or an empty mapping if the node is not serving. Raises `HostError`.
     """
@@ -88,7 +88,7 @@ def _check_clocks_can_be_skewed(ctx: FaultContext) -> None:
 
 
 class _RealClockSkew:
-    """Applies one clock fault to the processes of real nodes, and reads the resulting offsets from their memory."""
+    """Makes the clocks of real nodes run wrong for one fault, by patching the clock functions in their processes."""
 
     def __init__(self, lifecycle: FaultLifecycle, nodes: Sequence[ClusterNode]) -> None:
         self.node_by_skewed_pid: dict[int, ClusterNode] = {}
@@ -98,7 +98,10 @@ class _RealClockSkew:
         self._direction = 1
 
     def skew_new_processes(self) -> bool:
-        """Skews each node that is not skewed yet or has restarted. Returns whether any process has been skewed."""
+        """Skews the clocks of node processes that still have the true time, such as those that have just restarted.
+
+        Returns whether this fault has skewed any process so far.
+        """
         for node in self._nodes:
             if node.is_serving and node.pid not in self.node_by_skewed_pid:
                 self.node_by_skewed_pid.update(dict.fromkeys(apply_to_node_clocks(node, self._skew_process), node))
@@ -156,7 +159,7 @@ def _read_monotonic_offset_ns(node: ClusterNode) -> int:
 
 
 def _run_real_clock_skew(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
-    """Skews the clocks until the fault is healed. The offsets in the processes' memory are the evidence."""
+    """Skews the nodes' clocks until the fault is healed, and confirms that by reading the offsets from their memory."""
     parameters = lifecycle.fault.parameters
     skew = _RealClockSkew(lifecycle, [ctx.nodes[name] for name in targets.nodes])
     with lifecycle.heal_on_exit(skew.reset_all_clocks):

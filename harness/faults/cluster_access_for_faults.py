@@ -48,7 +48,7 @@ class FaultContext(msgspec.Struct, frozen=True):
 
     @property
     def partitions(self) -> PartitionTracker:
-        """Returns the partition tracker. Network faults can rely on it, because they never start without one."""
+        """Returns the object that blocks and unblocks links. Requires a cluster whose network can be controlled."""
         assert self.optional_partitions is not None
         return self.optional_partitions
 
@@ -85,5 +85,6 @@ class FaultContext(msgspec.Struct, frozen=True):
 class FaultTargets(msgspec.Struct, frozen=True):
     """The nodes and links that a fault affects, after targets such as `leader` have been resolved."""
 
-    nodes: tuple[str, ...]  # If the leader is among the target nodes, it comes last.
+    # If the leader is a target, it comes last, so a fault that handles the nodes in order hits the followers first.
+    nodes: tuple[str, ...]
     edges: tuple[Edge, ...] = ()

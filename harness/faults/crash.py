@@ -53,16 +53,16 @@ from splitbrain.harness.faults.prepare_node_for_crash import CrashScript, list_n
 from splitbrain.harness.faults.track_inject_and_heal import FaultLifecycle, wait_until_nodes_serve_again
 from splitbrain.harness.faults.validate_crash_parameters import validate_crash_parameters
 
-# Maps each kind of crash to the fault types that it needs. If the user excludes `power`, power crashes are off too.
+# Each kind of crash uses other fault types: `crash:error`, for example, runs only if `disk` and `power` are allowed.
 REQUIRED_TYPES_BY_KIND = {"kill": {"kill"}, "power": {"power"}, "stall": {"stall"}, "error": {"disk", "power"}}
 # A variant that is listed several times is scheduled that many times as often.
 WEIGHTED_CRASH_VARIANTS = ("kill",) * 9 + ("power",) * 4 + ("error", "stall")
-# `crash:minority` only kills nodes, and never takes a majority of them down.
+# `crash:minority` is a gentler variant: it crashes nodes only by killing them, and always keeps a majority running.
 MINORITY_VARIANT = "minority"
 NO_CRASH_POINT = "the node made no file system call in its data folder that was due to be tried"
 
 MAX_CRASHES_PER_FAULT = 4
-# This fraction of the crashes happens at a write(2) or similar call, instead of at a sync, a rename and so on.
+# For each kind of crash, this share happens at a write(2). The rest happens at other calls, such as fsync or rename.
 WRITE_POINT_SHARE_BY_KIND = {"kill": 0.1, "error": 0.5}
 
 
@@ -90,10 +90,10 @@ def _run_real_crash(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fault
     series = CrashSeries(lifecycle, ctx, script)
     victim = script.victim
     lifecycle.resolved["nodes"] = [victim.name]
-    # The phase is saved for replays early, because the restarts that set up the crash may already break the node.
+    # What the node will be doing is recorded for replays now, because merely setting that up may already expose a bug.
     lifecycle.resolved["parameters"] = {"phase": choice.phase.value}
     if "point" not in fault.parameters:
-        # If the node never crashes, `crashes` remains 0, so that a replay does not crash the node either.
+        # The count starts at 0, so that if this run never gets to crash the node, a replay does not crash it either.
         lifecycle.resolved["parameters"]["crashes"] = 0
     has_side_effects = choice.phase in {*RESTART_PHASES, NodePhase.MAINTENANCE} or _uses_write_points(fault)
 
@@ -106,7 +106,7 @@ def _run_real_crash(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fault
         elif has_side_effects:
             _report_effect_without_crash(lifecycle, script)
         if _uses_write_points(fault) and (not series.crashes or fault.kind == "stall"):
-            # Intercepting writes slows the node down, and only a restart can remove the seccomp filter that does it.
+            # The seccomp filter for writes slows the node down and cannot be removed, so the node restarts without it.
             ctx.disks.intercept_writes(victim.name, enabled=False)
             script.restart_victim()
     if series.crashes or has_side_effects:
@@ -127,9 +127,9 @@ def _disarm_traps_and_start_nodes(lifecycle: FaultLifecycle, ctx: FaultContext, 
 
 
 def _report_effect_without_crash(lifecycle: FaultLifecycle, script: CrashScript) -> None:
-    """Reports that the planned crash did not happen, although the node was restarted or ran maintenance.
+    """Reports a fault that restarted the node or ran its maintenance, but never reached the planned crash.
 
-    The fault counts as having taken effect, because a replay has to repeat these actions too.
+    Those steps alone may expose a bug, so a replay must repeat them. The fault thus counts as having taken effect.
     """
     if script.phase not in RESTART_PHASES:
         lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=TRAP_MECHANISM)
@@ -163,7 +163,7 @@ def _choose_phase_and_points(lifecycle: FaultLifecycle, ctx: FaultContext) -> Cr
     if "phase" in parameters:
         phases = [phase for phase in phases if phase == parameters["phase"]]
     elif _uses_write_points(fault) and len(ctx.nodes) > 1:
-        # The leader is not crashed at a write. Intercepting writes needs a restart, which would end its leadership.
+        # A crash at a write needs a restart with a new seccomp filter first, after which the node no longer leads.
         phases = [phase for phase in phases if phase is not NodePhase.LEADER]
     if not phases:
         return None
@@ -193,9 +193,9 @@ def _prepare_victim(lifecycle: FaultLifecycle, ctx: FaultContext, script: CrashS
 
 
 def _expose_damage_on_victim(lifecycle: FaultLifecycle, script: CrashScript, series: CrashSeries) -> None:
-    """Tries to reveal file damage after a crash: reruns maintenance, restarts the node, or makes it the leader.
+    """Makes the crashed node use its files again, so that any damage from the crash becomes visible.
 
-    Some damage stays hidden until the node reads those files again.
+    Depending on the fault, the node reruns its maintenance, restarts once more, or becomes the leader.
     """
     parameters, in_maintenance = lifecycle.fault.parameters, script.phase is NodePhase.MAINTENANCE
     script.start_all_killed_nodes()
@@ -223,9 +223,12 @@ def _sample_crash_variant(variant: str, rng: Random, _number: int) -> SampledFau
 
 
 def possible_crash_kinds(excluded_types: Collection[str]) -> list[str]:
-    """Returns the `crash:KIND` names that need none of the excluded fault types. Common kinds are listed repeatedly."""
+    """Returns the crash faults that may run, such as `crash:power`, given the fault types that are ruled out.
+
+    A name appears several times if it should be chosen more often.
+    """
     if CRASH.name in excluded_types or KILL.name in excluded_types:
-        # Every kind of crash also kills nodes, for example to make a node fall behind before it is crashed.
+        # Without `kill`, no crash fault can run, since each one kills nodes in its setup, for example to make one lag.
         return []
     return [
         f"{CRASH.name}:{kind}"

@@ -37,50 +37,50 @@ CRASH_METHODS = {
 
 TRAP_MECHANISM = "a trap on the node's file system calls"
 
-# Before a node is killed, its disk is frozen for this long while its network still works.
-# During the disk freeze, a buggy node may acknowledge updates that are not on its disk.
+# A node stays blocked in its disk call this long before it is killed, so a buggy one can acknowledge unsynced updates.
 DISK_FREEZE_SECONDS = 0.3
 # A node that is to be killed after a system call gets at most this long to finish the call.
 SYSCALL_TIMEOUT_SECONDS = 2.0
 STALL_DURATION_SECONDS = 2.0
-# After an injected I/O error, the node keeps running for this long, so that ignoring the error can do harm.
+# After an injected I/O error, the node gets this long before it is killed, so a store that ignores the error shows it.
 ERROR_REACTION_SECONDS = 0.5
 # If the node makes none of the chosen file system calls, the fault waits this long to crash it at any other call.
 ANY_POINT_TIMEOUT_SECONDS = 1.0
 # Maintenance may continue in the background after it was requested, so its system calls are watched this much longer.
 BACKGROUND_MAINTENANCE_SECONDS = 0.5
 
-# A restarted node is assumed to have caught up once it stops making new kinds of file system calls.
-# The calls are steady once this many polls have seen only repeats of earlier calls, such as appends to the log.
-# The limit counts polls and not system calls, because a starting node makes many calls in short bursts.
+# A restarted node is assumed to have caught up once its file system calls only repeat, as appends to the log do.
+# The harness polls the node's calls, and requires this many polls that show repeated calls but no new one.
+# Counting repeated calls instead of polls would end the wait too soon, since a starting node makes bursts of them.
 STEADY_STATE_POLL_COUNT = 15
-# A lagging node is watched for at least this long, because its leader may wait before it sends a snapshot.
+# A lagging node counts as caught up only after at least this long, since its leader may be slow to send a snapshot.
 MIN_STEADY_SECONDS_BY_PHASE = {NodePhase.CATCH_UP: 1.0}
-# A restarted node also counts as caught up if it makes no new kind of file system call for this long.
+# If a restarted node makes no file system call that it has not made before for this long, it counts as caught up.
 QUIET_PERIOD_SECONDS = 2.0
 # A starting node gets this long for its first file system call. Some stores listen long before they touch a file.
 FIRST_POINT_TIMEOUT_SECONDS = 5.0
 
 
 def build_syscall_trap_for_crash(choice: CrashChoice, kind: str, startup: frozenset[str] = frozenset()) -> TrapSpec:
-    """Returns a breakpoint (trap) that stops a node at the chosen file system calls.
+    """Returns a breakpoint (trap) that stops a node at the file system calls chosen for its crash.
 
-    The calls in `startup` are ignored until the node accepts connections.
+    `startup` lists the calls of a normal start. They cannot stop the node until it accepts connections, so a crash that
+    is meant for later work does not happen during the start.
     """
     modes = {point: CRASH_METHODS[kind][method] for point, method in choice.methods.items()}
     return TrapSpec(None, choice.avoid, modes=modes, startup=startup)
 
 
 def _observe_without_crashing(phase: NodePhase) -> CrashChoice:
-    """Returns an empty crash plan, under which the node's system calls are recorded but the node is not crashed."""
+    """Returns a crash plan that names no call to crash at, for use when the node's calls should only be recorded."""
     return CrashChoice(phase, {})
 
 
 class CrashSeries:
     """Crashes one node at a file system call, and possibly again during its recovery. Records each attempt.
 
-    The node is the victim that `CrashScript` has selected. A fault is called pinned if its parameters already name the
-    call, as they do in a replay.
+    `CrashScript` has already selected the node, which is called the victim. Normally this class chooses the call. In a
+    replay, the fault's parameters name the call instead, and the fault is then called pinned.
     """
 
     def __init__(self, lifecycle: FaultLifecycle, ctx: FaultContext, script: CrashScript) -> None:
@@ -91,7 +91,7 @@ class CrashSeries:
         self._is_pinned = "point" in self._parameters
         self._methods = list(CRASH_METHODS[self._kind])
         self._last_maintenance_action: str | None = None
-        # The node is not crashed at these file system calls until it accepts connections.
+        # Every start makes these calls. They are skipped until the node listens, so that the crash hits later work.
         self._startup_points: frozenset[str] = frozenset()
 
     def run_first_crash(self, choice: CrashChoice) -> bool:
@@ -112,7 +112,7 @@ class CrashSeries:
         missed_points = choice.wanted if point is None else ()
         is_late = point is None and self._script.is_worth_continuing()
         if is_late:
-            # The node made none of the chosen calls. Setting it up took long, so it is crashed at a later call.
+            # The node made none of the chosen calls. So as not to waste the long setup, it is crashed at a later call.
             if not self._is_pinned:
                 choice = choose_crash_at_next_syscall(phase, self._methods)
             point = self._await_late_crash_point(choice)
@@ -140,7 +140,7 @@ class CrashSeries:
             choice = self._choose_next_recovery_crash(phase)
             point, passed_points = self._run_phase_under_trap(choice, swap_majority=phase is NodePhase.QUORUM)
             method = choice.method_at(point) if point else None
-            # Only a plain restart must make the expected calls. A catch-up may have finished before the last crash.
+            # Expected calls count as missed only in a plain restart, since a catch-up may already be complete.
             missed_points = choice.wanted if point is None and phase is NodePhase.RESTART else ()
             attempt = CrashAttempt(
                 phase, method or self._methods[0], point, passed_points, missed_points, follow_up=True
@@ -169,7 +169,7 @@ class CrashSeries:
     def _choose_next_recovery_crash(self, phase: NodePhase) -> CrashChoice:
         """Chooses at which file system calls the node is crashed again while it recovers from the previous crash."""
         crash_count = len(self.crashes)
-        # The phase `quorum` has no second crash: the old leader would get to repair the damage before it is seen.
+        # A node that is needed for a majority crashes only once, or the old leader could repair its damage unseen.
         if phase is NodePhase.QUORUM or self._kind == "error" or not self._script.is_worth_continuing():
             return _observe_without_crashing(phase)
         if self._is_pinned:
@@ -258,7 +258,10 @@ class CrashSeries:
         return self._disks.trap_state(self._victim.name).fired_at is not None
 
     def _withdraw_error_excuse(self) -> None:
-        """Treats exits and logged errors of the node as failures again, if the planned I/O error never happened."""
+        """Holds the node responsible for its exits and logged errors again, since the planned I/O error never happened.
+
+        Both were tolerated in advance, because a correct node may react to an I/O error in these ways.
+        """
         if self._kind != "error":
             return
         victim = self._victim
@@ -268,7 +271,10 @@ class CrashSeries:
             self._ctx.on_unexpected_exit(victim)
 
     def _apply_and_report_crash(self, crash: Crash) -> None:
-        """Kills or stalls the node that is stopped at the chosen system call, and records the crash for replays."""
+        """Carries out the crash once the node has reached the chosen system call, and records it for replays.
+
+        A `stall` only keeps the node blocked for a while. All other kinds kill the node.
+        """
         self.crashes.append(crash)
         self._lifecycle.resolved["parameters"] = {**crashes_to_parameters(self.crashes), "crashes": len(self.crashes)}
         evidence: Evidence = {}
@@ -301,6 +307,6 @@ class CrashSeries:
         victim = self._victim
         lost = victim.call_while_down(partial(self._disks.cut_power, victim.name, self._parameters.get("survives", 0)))
         if self._kind == "power":
-            # Exact sync tracking is turned on again, because another power cut may follow during the recovery.
+            # Each power cut has to be prepared separately, and the node may lose power again while it recovers.
             self._disks.prepare_power_cut(victim.name)
         return lost

@@ -14,14 +14,14 @@ from __future__ import annotations
 from splitbrain.harness.util.units import SECOND
 
 MIN_AVAILABLE_TIME_SHARE = 1 / 3
-# New faults wait while throughput is below this fraction of the fault-free throughput. A run needs half that to pass.
+# New faults wait while throughput is below this share of the fault-free rate. It is twice what a run needs to pass.
 MIN_THROUGHPUT_SHARE = 0.2
-# During this initial period, an unavailable cluster delays no fault, so the first faults can overlap.
+# For this long after faults begin, they start on time even if the cluster is unavailable, so that they can overlap.
 INITIAL_GRACE_NS = 4 * SECOND
 # Fault schedules assume that the cluster is unavailable for about this long after a fault.
 EXPECTED_OUTAGE_NS = 2 * SECOND
-# A slow store must serve enough extra updates to still meet the minimum throughput after this many more outages.
-# The reserve covers several outages, because overlapping faults can cause several elections in a row.
+# If a store recovers slowly, faults wait until it has served enough updates to make up for this many future outages.
+# One spare outage would not be enough, because overlapping faults can cause several elections in a row.
 RESERVE_OUTAGE_COUNT = 3
 # A pause between updates is an outage if it is this many times longer than usual, and exceeds `MIN_OUTAGE_NS`.
 # A fixed limit alone would not do, because long pauses between updates are normal at low request rates.
@@ -61,7 +61,7 @@ class FaultPacer:
         elapsed_ns = now_ns - faults_start_ns - grace_ns
         if self._available_ns < MIN_AVAILABLE_TIME_SHARE * elapsed_ns:
             return True
-        # A slow store needs a reserve of extra updates, because the run may end soon after its next outage.
+        # The run may end before a slow store makes up for its next outage, so it must serve those updates in advance.
         reserve_ns = RESERVE_OUTAGE_COUNT * max(0.0, self._longest_outage_ns - EXPECTED_OUTAGE_NS * time_scale)
         horizon_ns = min(elapsed_ns + reserve_ns, faults_end_ns - faults_start_ns - grace_ns)
         fault_free_updates = self._baseline_updates * horizon_ns / faults_start_ns

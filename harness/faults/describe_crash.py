@@ -16,7 +16,7 @@ class Crash(msgspec.Struct, frozen=True, omit_defaults=True):
     phase: NodePhase
     method: str
     point: str
-    # `late` is True if the crash came only after the node had finished its restart or other planned work.
+    # `late` is True if the node made none of the chosen calls in time, and was crashed during an extra wait afterwards.
     late: bool = False
     # `listening` is True if the node may be crashed only after it has started to accept connections.
     listening: bool = False

@@ -103,7 +103,10 @@ def _count_disk_errors(ctx: SimulatedFaultContext, active: SimulatedFault, node:
 
 
 def _heal_simulated_disk_error(ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
-    """Ends the disk errors, except where another fault still causes them, and restarts the nodes that have stopped."""
+    """Makes the nodes' disks work again, and restarts the nodes that exited because of the errors.
+
+    A disk keeps failing if another fault of the same kind is still active on it.
+    """
     for node in active.nodes:
         host, remaining_kinds = ctx.hosts[node], ctx.disk_fault_kinds[node]
         remaining_kinds.remove(active.fault.kind)

@@ -42,7 +42,7 @@ FAILPOINT_DESCRIPTIONS = {
     "after-snapshot": "after a snapshot, before its log is shortened",
 }
 FAILPOINT_METHODS = frozenset({"arm_failpoint", "fired_failpoints", "transfer_leadership", "take_snapshot"})
-# A failpoint on writes fires at the n-th next write, where n is random and at most this number.
+# A failpoint in the write path fires after a random number of writes, which is at most this.
 MAX_WRITES_BEFORE_FIRING = 40
 # Votes and snapshots are rare. So once per this many polls, the fault triggers an election or a snapshot itself.
 POLLS_PER_REQUEST = 20
@@ -85,7 +85,7 @@ def _run_real_failpoint(lifecycle: FaultLifecycle, ctx: FaultContext, targets: F
         return {"sprung": failpoint} if has_stalled else None
 
     def disarm_failpoint() -> None:
-        # Only a restart can remove a failpoint that has not fired. If it has stalled the node, it is already used up.
+        # Only a restart clears an armed failpoint. It is not needed after a stall, since a failpoint fires only once.
         if not has_stalled:
             with node.kill_then_restart():
                 node.forbid_exit(lifecycle.fault.id)

@@ -90,7 +90,7 @@ class SchedulePolicy(msgspec.Struct, frozen=True):
         """Samples a fault of the given variant. `order` lists all nodes in random order."""
         kind, targets, parameters = self.sample_variant(variant, rng, number)
         if len(order) == 1 and targets == ("followers",):
-            # A single node has no followers, so the fault would otherwise affect no node at all.
+            # A one-node cluster has no followers, so the fault targets the only node instead of doing nothing.
             targets = ("one",)
         fault_id = f"{fault_type}-{number}"
         return Fault(fault_id, fault_type, kind or fault_type, targets, {"order": order, **parameters}, at_ns, until_ns)
@@ -163,7 +163,7 @@ class FaultType(msgspec.Struct, frozen=True, kw_only=True):
     # The schedule policy is None if the fault type cannot be requested with `--faults`.
     schedule_policy: SchedulePolicy | None = None
     # `sample_for_chaos` generates one random fault for `--faults chaos` in the simulator, given all node ids.
-    # The caller adds the parameter `order`, a shuffled list of the nodes, if the result lacks it.
+    # The sampled fault may omit `order`, the shuffled node list from which targets are picked. The caller adds it.
     # If `sample_for_chaos` is None, the simulator never picks this fault type at random.
     sample_for_chaos: Callable[[Random, tuple[str, ...]], SampledFault] | None = None
     # `select_edges` returns the network links that a fault affects. It is None if the fault leaves the network alone.
@@ -179,8 +179,8 @@ class FaultType(msgspec.Struct, frozen=True, kw_only=True):
     # If `sequential` is set, the cluster must recover from one fault of this type before the next one starts.
     sequential: bool = False
     # If `exclusive` is set, a fault of this type never overlaps any other fault on real nodes.
-    # An exclusive fault runs several steps: it takes nodes down and waits for the other nodes to react.
-    # An exclusive fault ends after its last step, and not at its planned time.
+    # This is for scripted faults such as `crash`, which take nodes down and wait for the other nodes to react.
+    # A scripted fault ends when its last step is done, whatever end time the schedule has planned for it.
     exclusive: bool = False
     # `to_real_fault` translates a simulated fault, so that a failure from the simulator can be tried on real nodes.
     to_real_fault: RealFaultTranslator = lambda fault: (fault, None)

@@ -24,7 +24,7 @@ from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifec
 from splitbrain.harness.sim.env.admin_requests import latest_snapshot_index, request_snapshot
 from splitbrain.harness.sim.env.fault_injection_primitives import SimulatedFault, SimulatedFaultContext
 
-# These settings keep the built-in store's log short, so that a lagging node needs a snapshot to catch up.
+# These settings make the built-in store discard old log entries early, so that lagging nodes need a snapshot.
 SHORT_LOG_LIMITS = {"kept_entries": 100, "segment_bytes": 256 * 1024}
 SNAPSHOT_METHODS = frozenset({"take_snapshot", "position"})
 SNAPSHOT_CONTRACT = "after take_snapshot, position must show a newer snapshot that includes all that was applied before"
@@ -39,12 +39,12 @@ def _snapshot_unsupported_reason(ctx: FaultContext) -> str | None:
 
 
 def _has_new_snapshot(position: LogPosition, initial: LogPosition) -> bool:
-    """Returns whether the node has taken a snapshot since `initial`, which covers all entries applied by then."""
+    """Returns whether the node has a new snapshot that includes everything it had applied at position `initial`."""
     return position["snapshot"] > initial["snapshot"] and position["snapshot"] >= initial["applied"]
 
 
 def _run_real_snapshot(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
-    """Requests snapshots until each target node has taken one. The nodes' snapshot indexes are the evidence."""
+    """Asks the target nodes for snapshots, until each one reports a higher snapshot index than before."""
     initial_positions: dict[str, LogPosition] = {}
 
     def fetch_log_positions() -> dict[str, LogPosition]:
@@ -59,8 +59,7 @@ def _run_real_snapshot(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fa
         pending = [node for node in sorted(positions) if node not in finished]
         for node in pending:
             ctx.admin.take_snapshot(node)
-        # A partitioned or removed node may have applied no entry since its last snapshot.
-        # A node without newly applied entries cannot take another snapshot, so the fault does not wait for it.
+        # A node that has applied nothing since its last snapshot cannot take another, so it is not waited for.
         idle = [node for node in pending if positions[node]["snapshot"] == positions[node]["applied"]]
         if not finished or len(finished) + len(idle) < len(targets.nodes):
             return None
@@ -93,7 +92,7 @@ def _request_simulated_snapshots(ctx: SimulatedFaultContext, active: SimulatedFa
 
 
 def _list_new_simulated_snapshots(ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
-    """Returns the nodes that have taken a snapshot since the request. There is nothing to heal."""
+    """Returns the nodes that have taken the requested snapshot, as evidence that the fault took effect."""
     nodes = [
         node
         for node, index_before in active.saved_state.items()

@@ -99,13 +99,14 @@ def kill_and_restart_nodes(
 def _kill_once_running(
     lifecycle: FaultLifecycle, nodes: Sequence[ClusterNode], killed_pids: dict[str, int]
 ) -> set[str]:
-    """Kills each node as soon as it is running, and records its process id in `killed_pids`.
+    """Kills the nodes, and records their process ids in `killed_pids`. Waits for any node that is down to run again.
 
-    A node that another kill keeps down already has an exit status, which says nothing about this kill.
+    Without that wait, the exit status left by an earlier kill would be mistaken for proof that this kill worked.
 
-    Returns the nodes that might have exited anyway, because another fault, such as a disk error, was active on them.
-    They have to be recorded now, because that fault may end at any time. Raises `TargetsDownError` if no node could be
-    killed.
+    Returns the nodes on which another fault, such as a disk error, was active. Those may have exited by themselves
+    without being buggy. They are noted at the time of the kill, because the other fault may end at any moment.
+
+    Raises `TargetsDownError` if no node could be killed.
     """
     excused: set[str] = set()
 
@@ -155,7 +156,7 @@ def _await_new_processes(lifecycle: FaultLifecycle, killed: Sequence[ClusterNode
 
 
 def kill_nodes_and_report_step(lifecycle: FaultLifecycle, nodes: Sequence[ClusterNode]) -> list[ClusterNode]:
-    """Kills the nodes, and reports that as one step of a longer fault. Returns the nodes that need a restart."""
+    """Kills nodes for a multi-step fault, and logs the kill. Returns the nodes that the caller must restart."""
     # A node that has exited unexpectedly is restarted by the cluster's supervisor, and not by the script.
     # A node that has exited because of an injected fault, such as a disk error, must be restarted by the caller.
     killed = [node for node in nodes if node.kill_if_running() or node.may_exit]
@@ -192,15 +193,15 @@ def _kill_unless_healed(ctx: SimulatedFaultContext, fault_and_node: tuple[Simula
 
 
 def _kill_now_or_mid_step(ctx: SimulatedFaultContext, active_fault: SimulatedFault, node: str) -> None:
-    """Kills a simulated node, either at once or in the middle of one of its next Raft steps.
+    """Kills a simulated node, either at once or partway through its handling of a later event.
 
-    A step has effects, such as sending a message or writing to disk. The parameter `effects` says at which of the
-    following effects the node dies.
+    The parameter `effects` counts the node's next actions, such as sending a message or writing to disk. With 3, the
+    node dies at its third action from now. With 0, it dies at once.
     """
     host = ctx.hosts[node]
     effects = active_fault.fault.parameters.get("effects", 0)
     if host.up and effects:
-        # If another fault has already scheduled a crash of this node, only the earlier of the two crashes happens.
+        # A node has only one countdown to a crash. If another fault has set it already, the earlier crash wins.
         if host.effects_until_crash < 0 or effects <= host.effects_until_crash:
             host.effects_until_crash = effects - 1
             ctx.pending_crashes[node] = active_fault
@@ -221,7 +222,10 @@ def _kill_and_record_node(ctx: SimulatedFaultContext, active_fault: SimulatedFau
 
 
 def heal_simulated_kill(ctx: SimulatedFaultContext, active_fault: SimulatedFault) -> Evidence:
-    """Cancels the fault's pending crashes, and restarts the target nodes that no other fault keeps down."""
+    """Ends a simulated kill by restarting the target nodes, except those that another fault keeps down.
+
+    A kill that was set for one of a node's next actions, and has not happened yet, is cancelled.
+    """
     for node in active_fault.nodes:
         down_reasons = ctx.down_reasons[node]
         if active_fault.fault.id in down_reasons:

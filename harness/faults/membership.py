@@ -51,13 +51,13 @@ from splitbrain.harness.util.units import MILLISECOND
 
 REMOVAL_TARGETS = ("leader", "one", "minority")
 SHRINK, HASTY = "shrink", "hasty"
-# `members:hasty` requests a second membership change this long after the first, which is then still in progress.
+# To test overlapping membership changes, `members:hasty` sends a second change this long after the first.
 SECOND_CHANGE_DELAY_NS = 3 * MILLISECOND
 MEMBERSHIP_METHODS = frozenset({"cluster_members", "change_members"})
 MEMBERSHIP_CONTRACT = (
     "after change_members, cluster_members must return the new members as settled, with a higher index"
 )
-# Real configuration indexes are all above -1, so a wait for an index above this value accepts any configuration.
+# Passing this to a wait for a newer configuration accepts any configuration, since every real index is higher.
 ANY_CONFIGURATION_INDEX = -1
 
 
@@ -117,7 +117,11 @@ def _run_real_membership_change(lifecycle: FaultLifecycle, ctx: FaultContext, ta
 
 
 def _request_overlapping_changes(admin: ClusterOperator, voters: Sequence[str]) -> None:
-    """Transfers the leadership, and at once sends the new leader two overlapping changes, twice in a row."""
+    """Tests whether a new leader copes with a membership change that arrives while another is in progress.
+
+    Transfers the leadership, and at once sends the new leader two changes a few milliseconds apart. Then it sends the
+    same pair again.
+    """
     membership = admin.fetch_membership()
     if membership is None:
         return
@@ -144,13 +148,13 @@ def _inject_simulated_membership_change(ctx: SimulatedFaultContext, active: Simu
         return
     for host in ctx.hosts.values():
         for _ in range(parameters.get("times", 1)):
-            # The role is checked before each request, because the previous request may have crashed the node.
+            # A request can trigger a planned crash of the leader, so the node is checked again before each request.
             if is_leader(host):
                 request_membership_change(ctx, host, _select_new_voters(host, active), parameters.get("learners", ()))
 
 
 def _remove_next_simulated_node(ctx: SimulatedFaultContext, fault_and_count: tuple[SimulatedFault, int]) -> None:
-    """Requests a membership without the first `count` target nodes, and schedules the removal of the next one."""
+    """Shrinks the cluster by one more node, and schedules the next removal. `count` nodes are then gone in total."""
     active, count = fault_and_count
     if active.is_healed or count > len(active.nodes):
         return
@@ -170,7 +174,7 @@ def _select_new_voters(leader: SimulatedHost, active: SimulatedFault) -> list[st
 
 
 def _heal_simulated_membership_change(ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
-    """Starts to restore the full membership. The fault took effect if any node has a newer configuration."""
+    """Starts to add all nodes back, and returns by how much the configuration index has grown during the fault."""
     active.is_healed = True
     schedule_membership_restore(ctx)
     return {"configurations": max(0, latest_configuration_index(ctx) - active.saved_state["index_before"])}

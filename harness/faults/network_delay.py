@@ -60,10 +60,10 @@ class _DelayProber:
             self._update_lowest_latencies(self._lowest_before_ms)
 
     def probe_links_delayed(self) -> Evidence | None:
-        """Probes the links, and returns their latencies if all of them are at least the injected delay.
+        """Confirms that the delay works: returns the measured latencies if each is at least the delay, or else None.
 
-        A link that was already slow, for example because of another fault, counts too. The probes after the delay is
-        removed then show that the link is not permanently slow.
+        A link that is slow for another reason would pass this test too. To rule out a link that is always slow, the
+        links are measured again after the delay is removed.
         """
         latencies_ms = self._measure_latencies()
         if not latencies_ms or min(latencies_ms.values()) < self._delay_ms:
@@ -85,7 +85,10 @@ class _DelayProber:
         return {"still_slow": self._list_unconfirmed_pairs()}
 
     def accept_if_only_down_endpoints_remain(self) -> Evidence | None:
-        """Confirms that the delay is gone if all links between running nodes are fast again. Otherwise returns None."""
+        """Confirms that the delay is gone, without requiring a measurement on links to nodes that are down.
+
+        Returns the measurements, or None if a link between running nodes is still slow.
+        """
         unconfirmed = self._list_unconfirmed_pairs()
         if not self._lowest_after_ms or any(pair in self._lowest_after_ms for pair in unconfirmed):
             return None

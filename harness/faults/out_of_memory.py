@@ -52,16 +52,15 @@ def _memory_fault_unsupported_reason(ctx: FaultContext) -> str | None:
 
 
 def restart_if_exited(node: ClusterNode, fault_id: str) -> None:
-    # Testing for the exit and marking the node as down must be one atomic step.
-    # Otherwise another fault could restart the node in between, and this fault would start a duplicate process.
-    # The duplicate process would fail, and that failure would be reported as a bug in the store.
+    # This call tests for an exit and marks the node as down atomically, so no other fault can restart it in between.
+    # Otherwise the node could be started twice, and the failure of the second process would be blamed on the store.
     node.claim_unexpected_exit()
     node.forbid_exit(fault_id)
     node.start()
 
 
 def _run_real_out_of_memory(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
-    """Limits the nodes' memory and kills their largest processes. Exit statuses and killed pids are the evidence."""
+    """Makes the nodes' allocations fail, and then kills each node's largest process, as the OOM killer would."""
     nodes = [ctx.nodes[name] for name in targets.nodes]
     original_limits_by_pid: dict[int, MemoryLimits] = {}
     killed_pids: dict[str, int] = {}
@@ -112,7 +111,7 @@ def _run_real_out_of_memory(lifecycle: FaultLifecycle, ctx: FaultContext, target
 def _restore_memory_limits(node: ClusterNode, original_limits_by_pid: Mapping[int, MemoryLimits]) -> None:
     if not original_limits_by_pid:
         return
-    # A process that started during the fault has no saved limits, so it gets the original limits of another process.
+    # A process that started during the fault inherited the low limit, so it gets another process's original limits.
     default_limits = next(iter(original_limits_by_pid.values()))
     for pid in node.runtime.process_ids():
         if address_space_bytes(pid):

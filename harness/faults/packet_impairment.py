@@ -168,7 +168,7 @@ def _send_probe_bursts(ctx: FaultContext, pairs: Sequence[AddressPair]) -> tuple
     arrivals_by_pair = get_network_with_packet_faults(ctx).send_probe_burst(
         unblocked, PROBES_PER_BURST, BURST_TIMEOUT_SECONDS
     )
-    # Another fault may have partitioned some pairs during the burst, which would make their results meaningless.
+    # Pairs that another fault has partitioned meanwhile are dropped, since that would explain their lost probes.
     still_unblocked = ctx.partitions.filter_unpartitioned(unblocked)
     counts, dead_pairs = ProbeCounts(), []
     for pair, arrivals in arrivals_by_pair.items():
@@ -230,7 +230,7 @@ def _bandwidth_delay_ns(fault: Fault) -> int:
 def _count_affected_messages(active_fault: SimulatedFault) -> int:
     """Returns how many messages on the fault's links have been affected by this kind of impairment so far."""
     # Delays and bandwidth limits affect every message, so all messages are counted.
-    # Duplicates cannot be counted, since a simulated stream discards them like TCP. All messages count instead.
+    # Simulated streams drop duplicates as TCP does, so duplicates cannot be counted. All messages count instead.
     if active_fault.fault.family == "delay" or active_fault.fault.kind in {"bandwidth", "duplicate"}:
         return sum(link.impaired_path_count for link in active_fault.links)
     return sum(link.disturbed_count for link in active_fault.links)
@@ -259,7 +259,7 @@ def _sample_impairment_variant(kind: str, rng: Random, number: int) -> SampledFa
         "duplicate": {"double": rng.uniform(0.1, 0.5)},
         "reorder": {"late": rng.uniform(0.05, 0.3)},
         "corrupt": {"corrupt": rng.uniform(0.02, 0.1)},
-        # Even the higher limit is only half of what a burst of probes needs, so the probes always detect the limit.
+        # The probes that verify the fault need twice the higher of these rates, so both limits delay them measurably.
         "bandwidth": {"rate": rng.choice((30_000, 60_000))},
     }
     parameters = {name: round(value, 3) for name, value in parameters_by_kind[kind].items()}

@@ -79,7 +79,7 @@ SYMMETRIC_PARTITION_KINDS = frozenset(
 
 # In a one-way partition, a "deaf" node receives nothing, and a "mute" node's messages reach no other node.
 ONE_WAY_DIRECTIONS = ("deaf", "mute")
-# A flapping link changes its state after about an election timeout, so that elections start but do not complete.
+# A flapping link goes up and down at about the pace of election timeouts, so that it keeps interrupting elections.
 FLAP_PERIOD_RANGE_MS = (150, 600)
 # In this share of the partitions that split the cluster into two halves, the leader is on the minority side.
 LEADER_IN_MINORITY_SHARE = 0.75
@@ -221,9 +221,10 @@ def _flap_real_partition(
 def _probe_links_blocked(
     partitions: PartitionTracker, edges: Sequence[Edge], probed_pairs: Sequence[AddressPair]
 ) -> Evidence | None:
-    """Returns evidence if no probe crosses the partition and, on kernels that count drops, packets were dropped.
+    """Confirms that a partition works by sending test packets across it. Returns the results, or None if it does not.
 
-    The open direction of a one-way partition is probed too, as a control.
+    No test packet may arrive. If the kernel counts dropped packets, it must also have dropped some. A one-way partition
+    is also tested in its open direction, to show that test packets can get through at all.
     """
     network = partitions.network
     reverse_pairs = select_initially_reachable_pairs(
@@ -423,8 +424,8 @@ PARTITION = FaultType(
     simulated=SimulatedImplementation(inject_simulated_partition, heal_simulated_partition),
     schedule_policy=SchedulePolicy(
         FaultTimeRanges(duration_seconds=(2.2, 3.2), gap_seconds=(0.9, 1.5)),
-        # `isolate-leader` appears twice among the variants. One of the two isolations simply ends.
-        # The other isolation is followed by `leaders-apart`, which blocks only the link between the old and new leader.
+        # `isolate-leader` is listed twice, so that one isolation simply heals and the other leads to a second fault.
+        # `leaders-apart` follows one isolation of the leader, and blocks only the link between the old and new leader.
         variants=(*COMMON_PARTITION_KINDS, "isolate-leader"),
         opening_variants=("halves", "isolate-leader", "leaders-apart", "isolate-one", "isolate-leader"),
         sample_variant=_sample_partition_variant,

@@ -82,7 +82,7 @@ def _inject_simulated_pause(ctx: SimulatedFaultContext, active: SimulatedFault) 
 
 def _heal_simulated_pause(ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
     for node, paused_epoch in active.saved_state.items():
-        # A changed epoch means that the paused process was killed. The new process is not paused.
+        # `epoch` changes if the node is killed during the pause. Its new process was never paused, so it is skipped.
         if ctx.hosts[node].epoch == paused_epoch:
             resume_host(ctx.hosts[node])
     return {"stopped": list(active.saved_state)}

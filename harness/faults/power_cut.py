@@ -65,13 +65,14 @@ def sample_seed_for_surviving_writes(rng: Random) -> int:
 def mark_all_data_durable(ctx: FaultContext) -> None:
     """Treats everything that the nodes have written so far as durable, and tracks their syncs from now on.
 
-    The files that a node writes during its first start would have reached the disk long before a real power cut.
+    This keeps a power cut from losing the files of a node's first start. In production, the kernel would have written
+    those to disk long before any power cut, even without a sync.
     """
     map_in_threads(ctx.disks.start_tracking_syncs, list(ctx.nodes))
 
 
 def check_node_files_readable(ctx: FaultContext) -> None:
-    """Raises `HostError` if the nodes' files cannot be copied, which is needed to undo their unsynced writes."""
+    """Raises `HostError` unless the nodes' files can be read, since simulating a power cut requires copies of them."""
     map_in_threads(ctx.disks.check_readable, list(ctx.nodes))
 
 
@@ -117,7 +118,7 @@ def _sample_power_cut_for_chaos(rng: Random, node_ids: tuple[str, ...]) -> Sampl
 
 def _translate_power_cut_for_real_nodes(fault: Fault) -> tuple[Fault | None, str | None]:
     if isinstance(fault.at, Trigger):
-        # A power cut needs time to prepare, but a triggered fault must start at once, so it becomes a plain kill.
+        # On real nodes a power cut needs advance notice. A fault that starts at an event has none, so a kill is used.
         kill = msgspec.structs.replace(copy_fault_without_parameters(fault, "effects"), family="kill", kind="kill")
         return kill, "power failure becomes kill -9: unsynced data survives it"
     if fault.parameters.get("effects"):

@@ -69,8 +69,7 @@ class CrashScript:
         self._has_cluster_stalled = False
         leader = lifecycle.resolved["leader"]
         names = list(dict.fromkeys([preferred, *lifecycle.fault.parameters["order"]]))
-        # The first node in `names` is crashed. The leader is sorted first if the crash is meant for the leader.
-        # For any other crash, the leader is sorted last, so that it keeps running.
+        # The first name is crashed. So the leader is sorted first if a leader is to crash, and last otherwise.
         names.sort(key=lambda name: (name == leader) != (phase is NodePhase.LEADER))
         self.victim, *self._others = (ctx.nodes[name] for name in names)
         self._minority_size = len(self._others) // 2
@@ -102,7 +101,7 @@ class CrashScript:
         if self.phase is NodePhase.CATCH_UP:
             self.await_many_updates()
             if not self._lifecycle.fault.parameters.get("spares_majority"):
-                # The other nodes are restarted so that the leader drops its cached entries and has to send a snapshot.
+                # Restarting the leader clears the old entries from its memory, which forces it to send a snapshot.
                 self.kill_nodes(self._others)
                 self.start_nodes(self._others)
             return
@@ -128,10 +127,10 @@ class CrashScript:
         self.start_victim()
 
     def swap_majority(self) -> None:
-        """Forces a new majority that depends on the crashed node for the latest updates.
+        """Swaps the running nodes so that only the crashed node has the latest updates, which exposes any that it lost.
 
-        Kills the nodes that were up during the crash, and starts the crashed node and those that were down. The nodes
-        that were down have missed the latest updates. This is used in the phase `quorum`.
+        For example, n1 and n2 commit updates while n3 is down, and n1 crashes. This method then kills n2, and starts n1
+        and n3. It is used when a node is crashed in `NodePhase.QUORUM`.
         """
         self.kill_nodes(self._others[-self._minority_size :])
         self.start_nodes([self.victim, *self._others[: self._minority_size]])

@@ -116,7 +116,7 @@ def _inject_simulated_restarts(ctx: SimulatedFaultContext, active: SimulatedFaul
 
 
 def _run_simulated_restart_round(ctx: SimulatedFaultContext, fault_and_round: tuple[SimulatedFault, int]) -> None:
-    """Restarts the node that is due in this round, if there is one, and schedules the next round."""
+    """Performs one step of a series of restarts, such as the next node of a rolling restart, and schedules the next."""
     active, round_index = fault_and_round
     if active.is_healed:
         return

@@ -37,12 +37,12 @@ from splitbrain.harness.util.units import SECOND
 
 
 class KillDuringPartition(msgspec.Struct, frozen=True):
-    """Says during which partitions a kill should happen, and when. Only some of these combinations expose bugs."""
+    """A rule for timing a kill so that it falls into a partition, since only some such combinations expose bugs."""
 
     partition_kinds: tuple[str, ...]
     # The delay from the start of the partition to the kill is drawn from this (minimum, maximum) range.
     offset_seconds: tuple[float, float]
-    # The partition must outlast the kill by this long. A negative value lets the kill outlast the partition.
+    # The partition must last this much longer than the node's downtime. If negative, it may end that much earlier.
     partition_margin_seconds: float
     # The next kill starts no sooner than this long after the end of the partition.
     cooldown_seconds: float = 0.0
@@ -58,13 +58,13 @@ PARTITION_RULE_BY_KILL_VARIANT = {
 MAX_KILL_WAIT_SHARE = 0.25
 
 FIRST_FAULT_JITTER_SECONDS = (0.0, 0.5)
-# Every schedule starts with the same few faults, so a short run would never include any others.
-# In runs with less fault time than these limits, the seed picks the variant of each type's last (or only) fault.
+# Schedules open with fixed faults, so a run whose fault period is below these limits would test nothing else.
+# In such a short run, the seed varies the last (or only) fault of each type, for example which nodes a kill hits.
 VARY_LAST_FAULT_BELOW_NS = 9 * SECOND
 VARY_ONLY_FAULT_BELOW_NS = 12 * SECOND
 # Node-killing faults of different types are at least this far apart, so that the cluster can elect a leader.
 GAP_BETWEEN_OUTAGES_NS = SECOND
-# The second of these partitions starts as the first ends, so that the old leader never hears from the new one.
+# The link between the old and new leader is cut just as the old leader's isolation ends, so the two never talk.
 BACK_TO_BACK_VARIANTS = ["isolate-leader", "leaders-apart"]
 
 
@@ -106,7 +106,7 @@ def generate_schedule(
         faults.extend(_generate_timeline(settings, fault_type, _select_partitions(faults), outages))
     killing_types = [fault_type for fault_type in fault_types if fault_type in NODE_KILLING_TYPES]
     if not set(killing_types) <= {fault.family for fault in faults}:
-        # One fault type that kills nodes has used up all the time, so these types are regenerated, taking turns.
+        # One node-killing fault type has left no time for another, so all of them are planned again, taking turns.
         faults = [fault for fault in faults if fault.family not in NODE_KILLING_TYPES]
         faults += _generate_outages_round_robin(settings, killing_types, _select_partitions(faults))
     return tuple(sorted(faults, key=lambda fault: (_start_time_ns(fault), fault.id)))
@@ -121,9 +121,9 @@ def generate_extra_fault(
     at_ns: int,
     time_scale: float = 1.0,
 ) -> Fault:
-    """Returns one more fault for a run that has had too few effective faults to pass.
+    """Returns one more fault, for a run in which too few faults have taken effect to count as a real test.
 
-    The fault targets the leader, because most pass criteria require that.
+    It targets the leader, because most of a run's minimum requirements are about faults that hit the leader.
     """
     rng = Random(f"{seed}/nemesis/{fault_type}/further/{number}")  # noqa: S311 - not used for security
     order = shuffled_copy(rng, node_ids)
@@ -176,7 +176,7 @@ def _generate_outages_round_robin(
     settings: _ScheduleSettings, killing_types: Sequence[str], partitions: Sequence[Fault]
 ) -> list[Fault]:
     """Generates the faults that kill nodes, and lets their types take turns. The seed decides which goes first."""
-    # The generators of all fault types share this list, so that each avoids the kills that the others have planned.
+    # All fault types add their kills to this one list, so that no type plans a kill while another has nodes down.
     outages: list[Fault] = []
     first = (settings.seed - 1) % len(killing_types)
     timelines = [
@@ -240,16 +240,17 @@ def _generate_timeline(
 def _last_variant_of_short_run(
     settings: _ScheduleSettings, policy: SchedulePolicy, number: int, planned_variant: str
 ) -> str | None:
-    """Lets the seed pick the variant of the last fault in a short run, so that different seeds test more variants.
+    """Picks, by seed, what the last fault of a short run does, for example whether a kill hits one node or all.
 
-    Returns None for a long run, which includes enough variants anyway.
+    A short run has time for only a few faults, so this lets different seeds test different variants. Returns None for a
+    long run, which includes enough variants anyway.
     """
     seed = settings.seed
     variants = list(dict.fromkeys((*policy.opening_variants, *policy.variants, *policy.long_run_variants)))
     if number > 1 and settings.period_ns < VARY_LAST_FAULT_BELOW_NS:
         return variants[(seed + number - 2) % len(variants)]
     if number == 1 and settings.period_ns < VARY_ONLY_FAULT_BELOW_NS:
-        # Two of three seeds get a variant that finds many bugs. Every third seed cycles through all variants.
+        # Only one fault fits. Two in three seeds use a variant that often finds bugs, and the others try all in turn.
         candidates = (policy.leader_variant, planned_variant, variants[(seed // 3 + 1) % len(variants)])
         return candidates[seed % 3]
     return None
@@ -263,9 +264,10 @@ def _align_kill_with_partition(
     duration_ns: int,
     partitions: Sequence[Fault],
 ) -> tuple[int, int]:
-    """Moves a kill into a suitable partition. Returns its start time, and the earliest start of the next kill.
+    """Delays a kill so that it happens during a partition. Returns its start, and the earliest start of the next kill.
 
-    Returns `earliest_ns` and 0 if no partition suits a kill that starts by `latest_ns`.
+    If no partition fits `rule` for a kill that starts by `latest_ns`, the kill is not delayed, and the result is
+    `(earliest_ns, 0)`.
     """
     offset_ns = round(rng.uniform(*rule.offset_seconds) * SECOND)
     margin_ns = round(rule.partition_margin_seconds * SECOND)
@@ -278,7 +280,10 @@ def _align_kill_with_partition(
 
 
 def _shuffle_variants(rng: Random, policy: SchedulePolicy, *, is_first_round: bool) -> list[str]:
-    """Returns the variants of a fault type in random order. At the start of a run, `opening_variants` come first."""
+    """Returns the order in which to run a fault type's variants, such as `halves` and `isolate-leader` for partitions.
+
+    The order is random, except that a run begins with the policy's fixed `opening_variants`.
+    """
     if is_first_round:
         opening, variants = policy.opening_variants, list(policy.variants)
     else:
@@ -289,7 +294,7 @@ def _shuffle_variants(rng: Random, policy: SchedulePolicy, *, is_first_round: bo
     if opening:
         return [*opening, *variants]
     if {"leaders-apart", "isolate-leader"} <= set(variants):
-        # `leaders-apart` separates a deposed leader from its successor, so it must directly follow `isolate-leader`.
+        # `leaders-apart` cuts an old leader off from the new one, so `isolate-leader` must first cause a failover.
         variants.remove("leaders-apart")
         variants.insert(variants.index("isolate-leader") + 1, "leaders-apart")
     return variants

@@ -43,7 +43,7 @@ def _run_real_slowdown(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fa
         with node.suspend_temporarily() as is_serving:
             # The process state is read after the sleep, because the kernel may take a moment to stop the process.
             lifecycle.sleep_ns(stop_duration_ns)
-            # A stop does not count if another fault has paused the node, because the node is then stopped anyway.
+            # A node that another fault has paused is stopped anyway, so it is no proof that this fault works.
             if is_serving and node.is_up and node.runtime.is_stopped():
                 stop_counts[node.name] += 1
 

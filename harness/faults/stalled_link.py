@@ -59,13 +59,13 @@ def _run_real_clog(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultT
         mechanism = "packets are held back until the fault is healed"
         unclog = partial(network.remove_impairment, pairs, HOLD_ALL_PACKETS)
     else:
-        # If packets cannot be held back, a partition is used. The TCP proxy buffers the data until the partition ends.
+        # The TCP proxy cannot hold back packets. But it buffers data during a partition, which has the same effect.
         partitions.install_partition(pairs)
         mechanism = network.mechanism
         unclog = partial(partitions.heal_partition, pairs)
 
     def probe_links_clogged() -> Evidence | None:
-        # Links that another fault has partitioned are skipped, because a lost probe would prove nothing there.
+        # Links that another fault has partitioned lose test packets anyway, so they cannot confirm this fault.
         testable_pairs = partitions.filter_unpartitioned(probed_pairs) if holds_packets else probed_pairs
         reachable = network.probe_reachability(testable_pairs)
         if not reachable or any(reachable.values()):

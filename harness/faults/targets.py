@@ -86,7 +86,11 @@ def resolve_event_dependent_targets(
 
 
 def affected_nodes(resolved_targets: Mapping[str, Any]) -> tuple[str, ...]:
-    """Returns the nodes that a fault affected. For a fault on links, these are the nodes with the most such links."""
+    """Returns the nodes that a fault affected.
+
+    A network fault may name only links. The result is then the nodes at which most of those links start or end. If all
+    links of n1 are blocked, for example, it is n1 alone.
+    """
     if nodes := resolved_targets.get("nodes"):
         return tuple(nodes)
     edge_counts = Counter(node for edge in resolved_targets.get("edges", ()) for node in edge)

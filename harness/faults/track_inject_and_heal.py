@@ -20,8 +20,7 @@ from splitbrain.harness.util.units import SECOND
 POLL_INTERVAL_SECONDS = 0.05
 # A restarted node needs about a second to recover, but up to ten seconds on a busy machine.
 RECOVERY_TIMEOUT_SECONDS = 18.0
-# A fault that has had no effect by its planned end stays active for up to this much longer.
-# A fault may need this extra time if other faults have kept its target nodes down.
+# A fault that has had no effect by its planned end, say because its nodes were down, gets this much extra time.
 EFFECT_GRACE_SECONDS = 10.0
 
 ALL_TARGETS_DOWN = "all of its nodes were down until its end"
@@ -78,7 +77,7 @@ class FaultLifecycle:
         self._on_progress(self.fault.id, phase, self.resolved, evidence)
 
     def report_step(self, action: str, nodes: Sequence[ClusterNode]) -> None:
-        """Reports that a script has killed, started, paused or resumed nodes. The timeline shows their outages."""
+        """Reports that a multi-step fault has killed, started, paused or resumed nodes, for the report's timeline."""
         if nodes:
             self.report_phase(FaultPhase.STEP, action=action, nodes=[node.name for node in nodes])
 
@@ -117,7 +116,7 @@ class FaultLifecycle:
         return result
 
     def poll_until(self, condition: Callable[[], bool], grace_seconds: float | None = None) -> bool:
-        """Polls until `condition` holds. Returns False if the fault and its grace period end first."""
+        """Polls until `condition` holds. Gives up and returns False `grace_seconds` after the fault is due to end."""
         return self.poll_for_result(lambda: condition() or None, grace_seconds) is not None
 
     def await_effect(self, probe: EvidenceProbe, grace_seconds: float | None = None, **evidence_if_none: str) -> bool:

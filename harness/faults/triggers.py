@@ -31,7 +31,7 @@ from splitbrain.harness.faults.targets import affected_nodes, resolve_event_depe
 from splitbrain.harness.util.units import MILLISECOND, NEVER_NS, SECOND
 
 CLIENT_EVENT_KINDS = frozenset({"op-invoked", "op-ok"})
-# A fault whose end is triggered by this event lasts for a fixed time after its own injection.
+# This event is a fault's own injection. An end trigger uses it to say, for example, "heal 200 ms after the start".
 OWN_START_EVENT = FaultPhase.INSTALLED.value
 # A trigger can wait for another fault to reach one of these phases, as in `f3:healed`.
 TRIGGERING_FAULT_PHASES = frozenset({FaultPhase.INSTALLED.value, FaultPhase.HEALED.value})
@@ -149,7 +149,10 @@ class FaultScheduler:
             self._schedule_start(self._sequencer.start_time_or_enqueue(fault, 0) or 0, fault, None)
 
     def pop_due_actions(self, now_ns: int) -> list[SchedulerAction]:
-        """Removes and returns the actions that are due: first starts, then expired triggers, then ends."""
+        """Returns what the main loop must do now, and removes it from the queues.
+
+        Faults to start come first, then reports of awaited events that never came, and then faults to end.
+        """
         actions: list[SchedulerAction] = []
         if now_ns < self.next_due_ns:
             return actions
@@ -170,7 +173,10 @@ class FaultScheduler:
         return actions
 
     def suspend_schedule(self, from_ns: int, until_ns: int) -> None:
-        """Stops the schedule's clock for an interval, which postpones all timed faults that have not started yet."""
+        """Postpones all faults that wait for a fixed start time, by the length of this interval.
+
+        Any part of the interval that an earlier call has covered is not counted again.
+        """
         self._sequencer.postpone_all_types(max(0, until_ns - max(from_ns, self._suspended_until_ns)))
         self._suspended_until_ns = max(self._suspended_until_ns, until_ns)
 
@@ -233,7 +239,7 @@ class FaultScheduler:
     def _fire_trigger(self, pending: _PendingTrigger, event: TriggerEvent) -> None:
         due_ns = event.at + pending.trigger.after
         if event.at > pending.deadline_ns or (due_ns >= self._faults_end_ns and not pending.is_end_trigger):
-            # The event came too late for this fault. The miss is reported later, at the trigger's deadline.
+            # The event came too late to act on. The fault is reported as missed once the wait for the event times out.
             return
         pending.has_fired = True
         if pending.is_end_trigger:
@@ -256,7 +262,7 @@ class FaultScheduler:
         if bound_fault is None:
             return MissedFault(fault.id, f"{', '.join(fault.targets)} refers to a fault that has affected no node yet")
         delay_ns = 0 if trigger_event else self._sequencer.delay_ns_by_type[fault.family]
-        # A multi-step (exclusive) fault has no fixed end, so only its start has to come before `faults_end_ns`.
+        # A scripted fault such as `crash` ends whenever it is done, so only its start must fit into the fault period.
         last_planned_time = fault.at if FAULT_TYPES[fault.family].exclusive else fault.until
         if delay_ns and isinstance(last_planned_time, int) and last_planned_time + delay_ns > self._faults_end_ns:
             return MissedFault(fault.id, NO_TIME_LEFT)
@@ -301,10 +307,10 @@ def _awaited_event_kind(fault: Fault, trigger: Trigger) -> str:
 
 
 def remove_dangling_references(faults: Sequence[Fault], faults_end_ns: int) -> tuple[Fault, ...]:
-    """Returns the schedule without references to faults that are not part of it.
+    """Repairs a schedule from which faults were removed, for example by shrinking, so that no fault waits for them.
 
-    A fault whose start or targets depend on a missing fault is removed. A fault whose end depends on one ends at the
-    deadline of that trigger instead.
+    Suppose that `f3` is gone. A fault that starts "once f3 is healed", or targets the nodes of `f3`, is removed too. A
+    fault that ends "once f3 is healed" stays, and ends at the time when that wait would have timed out.
     """
     remaining = list(faults)
     while True:

@@ -9,7 +9,7 @@ from splitbrain.harness.cluster import ClusterError, Fault
 from splitbrain.harness.disk.crash_coverage import CALL_KINDS, KILLING_FAULT_KINDS, NodePhase, syscall_of_crash_point
 from splitbrain.harness.faults.crash_at_syscall import CRASH_METHODS
 
-# A crash is fully specified by what the node is doing, how it is crashed, and at which system call.
+# These parameters locate a crash: what the node is doing, how it is crashed, and at which system call.
 LOCATION_PARAMETERS = ("phase", "method", "point")
 BOOLEAN_PARAMETERS = ("late", "listening", "promote", "restart_again", "spares_majority", "writes")
 # A recovering node can be crashed again (the parameter `again`) only while it restarts or catches up.

@@ -64,7 +64,7 @@ def _restart_with_build(ctx: FaultContext, node: ClusterNode, program_variant: s
 
 
 def _run_real_version_change(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
-    """Switches the builds of the target nodes one at a time. Their new process ids are the evidence."""
+    """Restarts the target nodes one at a time on a different build, and confirms that each has a new process id."""
     kind = lifecycle.fault.kind
     nodes = [ctx.nodes[name] for name in lifecycle.fault.parameters["order"] if name in targets.nodes]
     old_pids = {node.name: node.pid for node in nodes}

@@ -25,8 +25,7 @@ from splitbrain.harness.faults.version_change import VERSION
 
 # A planned fault stores its variant, such as the `leader` of `kill:leader`, in the parameter with this name.
 VARIANT_PARAMETER = "card"
-# In a cluster of one node, targets such as `leader` and `all` mean the same node.
-# To avoid duplicates such as `kill:one` and `kill:all`, only the first target that a fault type supports is used.
+# With one node, `kill:one` and `kill:all` are the same fault, so a type uses only the first of these that it has.
 SINGLE_NODE_TARGETS = ("one", "all", "leader", "majority", "minority")
 
 
@@ -90,7 +89,7 @@ def unused_opt_in_faults(plan: Plan, unavailable_types: Collection[str] = ()) ->
         if kind in plan.faults or fault_type in excluded:
             continue
         if (fault_type, variant) == (CRASH.name, MINORITY_VARIANT):
-            # `crash:minority` is not suggested, because the default crash faults already test everything that it does.
+            # `crash:minority` is a subset of the default crash faults, so suggesting it would add no coverage.
             continue
         if fault_type == COMPOUND.name:
             compound = COMPOUND_FAULTS[variant]
@@ -115,8 +114,7 @@ def equivalent_fault_names(kind: str, node_count: int) -> list[str]:
 def fault_kind_name(fault: Fault) -> str:
     """Returns a fault's name such as `kill:leader`, or only its type such as `kill` if the variant is unknown."""
     if fault.parameters.get("phase") == NodePhase.FIRST_START:
-        # A crash during a node's very first start happens outside the fault schedule.
-        # Such a crash is named just `crash`, so that it does not count as an attempt of a variant like `crash:kill`.
+        # A crash during a node's first start is not scheduled, so it does not count as a try of, say, `crash:kill`.
         return fault.family
     for variant in (fault.parameters.get(VARIANT_PARAMETER), fault.kind, *fault.targets[:1]):
         if variant in all_variants_of(fault.family):

@@ -42,22 +42,18 @@ from splitbrain.harness.util.units import SECOND
 MIXTURE = "mixture"
 TIME_SHARES = {"compound": 0.40, "crash": 0.35, MIXTURE: 0.20, "maintenance": 0.05}
 # There are only a dozen compound faults, but about a hundred file system calls at which a node can be crashed.
-# Once all runs together have lasted this long, further compound faults would only repeat earlier ones.
-# From then on, crash faults get most of the time, until a node has been crashed at every known file system call.
+# After this much testing in total, compound faults would only repeat, so crashes at untried calls get most of the time.
 FAVOR_CRASH_POINTS_AFTER_SECONDS = 120.0
 SHARES_WITH_UNTRIED_POINTS = {"compound": 0.27, "crash": 0.60, MIXTURE: 0.10, "maintenance": 0.03}
-# If the user excludes a fault type for some runs, that type gets less than its share of the total testing time.
-# When an excluded type is allowed again, it may use at most this fraction of each run to make up the lost time.
+# A fault type that earlier runs excluded is behind on testing time. Catching up may take at most this share of a run.
 MAX_CATCH_UP_SHARE = 0.3
 
-# Most faults expose a bug only if leadership or data moves while they are active.
-# Each group of overlapping faults includes one of these fault types, so that it causes a leader failover.
+# Most bugs need a leader change during a fault, so each group of overlapping faults includes one of these types.
 FAILOVER_FAULT_TYPES = ("partition", "kill", "power", "pause")
 # A run corrupts the data of at most one node, because a second damaged node could cost the cluster its majority.
 ONCE_PER_RUN_FAULT_TYPES = frozenset({"rot"})
 FAULTS_PER_MIXTURE = 3
-# A fault that cannot take effect, such as a disk stall on a store that never syncs, wastes seconds waiting.
-# A fault type that has never taken effect is chosen this many times less often.
+# A fault type that has never had an effect, such as disk stalls without syncs, is chosen this many times less often.
 NO_EFFECT_WEIGHT = 10
 # Faults that the user has explicitly enabled start after this share of the run, when the store holds some data.
 OPT_IN_KINDS_AFTER_SHARE = 0.2
@@ -65,9 +61,9 @@ OPT_IN_KINDS_AFTER_SHARE = 0.2
 # The first fault waits this long, so that the nodes have some data.
 WARM_UP_SECONDS = 0.5
 GAP_AFTER_MIXTURE_SECONDS = 0.3
-# A multi-step fault, such as `crash`, is assumed to take this long until a run has measured its duration.
+# A multi-step fault such as `crash` has no fixed duration. This estimate is used until a run has measured one.
 ASSUMED_SCRIPT_SECONDS = 4.0
-# Scripted faults may finish sooner than estimated, so faults are planned for this multiple of the run's length.
+# Multi-step faults may finish early. To avoid running out of faults, the plan covers this multiple of the run's length.
 # If the run ends before all planned faults have started, the remaining faults are skipped.
 OVERBOOKING_FACTOR = 1.5
 
@@ -79,8 +75,7 @@ def plan_chaos_schedule(
     planner = _EpisodePlanner(plan, search_history, allowed_fault_kinds(plan, unavailable_types))
     faults = planner.plan_all_episodes(enabled_opt_in_faults(plan, unavailable_types))
     if PAUSE.name in excluded_fault_types(plan, unavailable_types):
-        # A crash fault may pause the leader, so that the crashed node gets elected (the parameter `promote`).
-        # Pauses are ruled out in this run, so `promote` is removed from all crash faults.
+        # Pauses are ruled out, so crash faults skip `promote`, which pauses nodes to get the crashed one elected.
         faults = [
             copy_fault_without_parameters(fault, "promote") if fault.family == CRASH.name else fault for fault in faults
         ]
@@ -92,7 +87,7 @@ def _episode_type_of(fault_type: str) -> str:
 
 
 def _select_time_shares(search_history: SearchHistory) -> Mapping[str, float]:
-    # Untried crashes during a node's first start do not count, because every run tries one of those anyway.
+    # Crashes during a node's first start need no extra time in the schedule, because every run tries one anyway.
     phases = [
         record for phase, record in search_history.crash_points.phases.items() if phase is not NodePhase.FIRST_START
     ]
@@ -105,10 +100,12 @@ def _select_time_shares(search_history: SearchHistory) -> Mapping[str, float]:
 def _compute_weighted_time_used(
     search_history: SearchHistory, fault_types: Iterable[str], max_lag_seconds: float
 ) -> dict[str, float]:
-    """Returns the time that each group of faults has used, relative to its share. The lowest group goes next.
+    """Returns a score for each group of faults, so that the planner can pick the group that is furthest behind.
 
-    The groups are the keys of `TIME_SHARES`. A value is the seconds used in all runs, divided by the group's share. For
-    example, 70 s of `crash` faults at a share of 0.35 give 200. No group lags by more than `max_lag_seconds`.
+    Each group is entitled to a share of the testing time (`TIME_SHARES`). Its score is the seconds that it has used in
+    all runs, divided by that share. For example, 70 s of `crash` faults at a share of 0.35 give 200.
+
+    Low scores are raised so that no group needs more than `max_lag_seconds` to catch up with the highest score.
     """
     shares = _select_time_shares(search_history)
     weighted_seconds: dict[str, float] = defaultdict(float)
@@ -182,7 +179,7 @@ class _EpisodePlanner:
         candidates = [fault_type for fault_type in self._kinds_by_type if self._can_join_mixture(fault_type)]
         faults: list[Fault] = []
         while candidates and len(faults) < FAULTS_PER_MIXTURE:
-            # The first fault should cause a failover, and the other faults should be of different types.
+            # The first fault is preferably one that causes a failover, such as a kill. The rest preferably are not.
             wants_failover = not faults
             preferred = [name for name in candidates if (name in FAILOVER_FAULT_TYPES) == wants_failover]
             fault_type = self._pick_lowest_scoring(preferred or candidates, self._weighted_attempts_by_type())
@@ -202,7 +199,7 @@ class _EpisodePlanner:
     def _plan_least_tried_kind(self, fault_type: str, start_ns: int) -> Fault:
         weights = Counter(self._kinds_by_type[fault_type])
         # A fault's score is its number of attempts divided by its weight, and the lowest score is chosen.
-        # The 0.5 lets the weights also order untried faults, which would otherwise all have a score of 0.
+        # Adding 0.5 makes the weights matter for untried faults too, which would otherwise all score 0.
         scores = {kind: (self._attempts_by_kind[kind] + 0.5) / weight for kind, weight in weights.items()}
         return self._plan_fault_of_kind(self._pick_lowest_scoring(weights, scores), start_ns)
 

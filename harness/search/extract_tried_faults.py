@@ -39,8 +39,8 @@ def build_search_run_record(log: RunLog, analysis: RunAnalysis, fingerprint: str
     if culprit is not None and {"phase", "point"} <= culprit.parameters.keys():
         failed_point = FailedCrashPoint(NodePhase(culprit.parameters["phase"]), culprit.parameters["point"])
     if is_checked:
-        # Later runs avoid a crash that has led to a violation, because repeating that crash would ruin them too.
-        # Errors in a node's log are not blamed on a crash: they do not disrupt a run, and often have other causes.
+        # Later runs avoid a crash that was blamed for a violation, so that they can find other bugs.
+        # No crash is blamed for mere errors in a node's log, since those do not end a run and often have other causes.
         disruptive = [finding for finding in violations if finding.check != Check.LOG]
         crash_attempts = _mark_failed_crash_attempts(log.crash_visits, _guess_culprit_fault(disruptive, log, analysis))
     else:
@@ -62,8 +62,8 @@ def _blame_last_crash_of_aborted_run(log: RunLog) -> list[CrashAttempt]:
 def _mark_failed_crash_attempts(attempts: Sequence[CrashAttempt], culprit: Fault | None) -> list[CrashAttempt]:
     """Returns the crash attempts, with `failed` set on the crashes that probably caused a violation.
 
-    That fault, the `culprit`, may have crashed a node at several file system calls, and any of these crashes may have
-    done the damage. So the latest attempt at each of the calls is marked.
+    `culprit` is the fault that is suspected of the violation. It may have crashed a node at several file system calls,
+    and any of these crashes may have done the damage. So the latest attempt at each of those calls is marked.
     """
     crashes = crashes_from_parameters(culprit.parameters) if culprit else []
     latest_indexes = {(attempt.phase, attempt.fired_at): index for index, attempt in enumerate(attempts)}
@@ -86,10 +86,9 @@ def _list_fault_attempts(log: RunLog, culprit: Fault | None, *, is_checked: bool
             duration_ns = max(step.at for step in log.fault_steps) - start_ns
         if isinstance(fault.at, int) and isinstance(fault.until, int):
             if start_ns >= culprit_start_ns:
-                # The store was already broken when this fault ran, so the planned duration is counted instead.
-                # Counting the long wait for a broken store would give this fault type less time in later runs.
+                # Only the planned time counts, or waiting for a broken store would use up this fault type's budget.
                 duration_ns = 0
-            # A fault that finishes early still occupies its planned slot, because the next fault starts no sooner.
+            # At least the planned duration counts, because the next fault does not start sooner if this one ends early.
             duration_ns = max(duration_ns, fault.until - fault.at)
         # A scripted fault that was aborted never reached the state that it tests, so it does not count as tried.
         was_aborted = any(step.evidence.get("completed") is False for step in steps)

@@ -50,7 +50,7 @@ class SearchCoverage(msgspec.Struct, frozen=True):
     so_far: SearchTotals
     # This list has every kind of fault that the run could choose from.
     kinds: list[FaultKindSummary]
-    # `--faults chaos` skipped these fault types, because the user, the adapter or the machine rules them out.
+    # `ruled_out` lists the fault types that the user has excluded, or that the adapter or the machine cannot support.
     ruled_out: list[str] = []
     failed_points: list[FailedCrashPoint] = []
     # If the store or its adapter has changed during the search, these totals cover the runs since the last change.

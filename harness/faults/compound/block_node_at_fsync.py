@@ -32,7 +32,7 @@ UPDATES_PER_SAMPLE = 2
 TRAP_POLL_SECONDS = 0.005
 
 # A node counts as idle if it makes no file system call for this share of the time that a failover takes.
-# The idle time must exceed the pauses between a starting node's calls, and be shorter than an election timeout.
+# Idle must mean longer than a pause in startup but shorter than an election timeout, so the next call is a campaign.
 IDLE_SHARE = 1 / 5
 # A disk is stalled for this fraction of the failover time: several heartbeats, but less than an election timeout.
 STALL_SHARE = 1 / 4
@@ -85,9 +85,10 @@ class CampaignBlocker(SyncBlocker):
         self._is_campaigning = False
 
     def is_node_blocked(self) -> bool:
-        """Returns whether the node is blocked at the start of an election. Lets any earlier system call continue.
+        """Returns whether the restarted node has begun an election, and is now blocked in that election's first call.
 
-        Callers must poll this method often, because each system call of the starting node waits for the next poll.
+        Each file system call before that is blocked too, and this method lets it continue. So callers must poll often,
+        or the node starts very slowly.
         """
         if not self._is_campaigning and super().is_node_blocked():
             idle_seconds = self._script.elapsed_seconds - self._last_call_seconds

@@ -29,8 +29,7 @@ from splitbrain.harness.faults.compound.restart_scenarios import cut_power_of_fo
 from splitbrain.harness.faults.compound.run_on_real_nodes import RealControls, get_real_cluster_controls
 from splitbrain.harness.faults.compound.scenario_scripting_api import Script, ScriptAbortedError
 
-# An isolated leader gets this fraction of the failover time to append entries that it cannot commit.
-# This fraction of a failover amounts to a little less than an election timeout.
+# A cut-off leader appends uncommitted entries for this fraction of a failover, which is just under an election timeout.
 TAIL_SHARE = 0.4
 
 ELECTION_FAULT_TYPES = frozenset({"partition", "kill", "pause", "power", "stall"})
@@ -57,9 +56,9 @@ async def request_votes_twice_in_one_term(script: Script) -> None:
     script.controls.prepare_power_cut(voters)
     log_sync = await identify_log_fsync(script)
 
-    # The voters are killed so that they fall behind, and can later vote for either candidate.
-    # The two candidates are then stopped just before they request votes for the same term.
-    # Without pre-vote, a candidate's first sync is blocked. With pre-vote, it has to wait for the killed voters anyway.
+    # The future voters are killed, so that their logs fall behind and they can later vote for either candidate.
+    # Both candidates must campaign in the same term, so each is held back just before it requests votes.
+    # A candidate is held by blocking the sync of its own vote. With pre-vote, it waits for the killed voters anyway.
     outage = script.kill(*voters)
     await script.wait_for_updates(2, script.failover_seconds)
     rival_outage = script.kill(rival)
@@ -73,8 +72,7 @@ async def request_votes_twice_in_one_term(script: Script) -> None:
     script.undo(outage)
     await wait_until_started(script, voters, campaigns)
 
-    # Each blocked sync slows down the election, which has to finish before it times out.
-    # To save time, only the log's syncs are blocked on the candidate that should win first (`favorite`).
+    # On the intended winner only log syncs are blocked, because blocking all syncs could make its election time out.
     voter_blockers = [SyncBlocker(script, node, ANY_SYNC) for node in voters]
     favorite_blocker = SyncBlocker(script, favorite, log_sync)
     if (
@@ -84,7 +82,7 @@ async def request_votes_twice_in_one_term(script: Script) -> None:
         raise ScriptAbortedError
     term = script.controls.leader_term(favorite)
     outage = script.cut_power(*voters)
-    # The new leader is isolated, because nodes that receive its heartbeats would not vote for the second candidate.
+    # The new leader is isolated, because voters that hear its heartbeats would refuse to vote for its rival.
     favorite_isolation = script.isolate(favorite)
     script.undo(*(blocker.active_injection for blocker in voter_blockers), rival_isolation, outage)
     await script.wait_until_serving(voters)
@@ -95,7 +93,7 @@ async def request_votes_twice_in_one_term(script: Script) -> None:
 
     await script.wait_for_updates()
     script.undo(favorite_isolation)
-    # If the store is buggy, the term now has two leaders. The first one needs time to reconnect to the voters.
+    # A buggy store now has two leaders in one term. The sleep lets the one that was isolated reconnect to the voters.
     await script.sleep(STALL_SHARE * script.failover_seconds)
     script.undo_all()
     await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS)
@@ -109,9 +107,9 @@ async def reenact_raft_figure_8(script: Script) -> None:
     log_sync = await identify_log_fsync(script)
 
     # Figure 8 (a) of the Raft paper: the first leader accepts updates that reach no other node.
-    # Figure 8 (b): a second leader is elected, and is killed before any other node has synced its first entry.
+    # In figure 8 (b) of the Raft paper, a second leader is elected, and dies before its first entry is replicated.
     isolation = script.isolate(first)
-    # The followers need some time to sync the entries that were in flight when the leader was isolated.
+    # The sleep lets the followers sync the entries that they have already received, before their syncs get blocked.
     await script.sleep(STALL_SHARE * script.failover_seconds)
     blockers = [SyncBlocker(script, node, log_sync) for node in script.other_nodes(first)]
     second_blocker = await release_syncs_one_by_one_until_elected(script, blockers)
@@ -123,7 +121,8 @@ async def reenact_raft_figure_8(script: Script) -> None:
     outages = (script.kill(first), script.cut_power(*voters))
     script.undo(*(blocker.active_injection for blocker in blockers), isolation, *outages)
 
-    # Figure 8 (c): the first leader is reelected. Its log syncs are blocked, so it can send only old-term entries.
+    # In figure 8 (c) of the Raft paper, the first leader is reelected, and replicates only entries of its old term.
+    # Blocking the reelected leader's log syncs keeps it from sending the first entry of its new term with them.
     script.controls.prepare_power_cut(voters)  # Each power cut has to be prepared separately.
     await script.wait_until_serving([first, *voters])
     first_blocker, *voter_blockers = [SyncBlocker(script, node, log_sync) for node in (first, *voters)]
@@ -135,16 +134,16 @@ async def reenact_raft_figure_8(script: Script) -> None:
     for blocker in voter_blockers:
         blocker.advance_to_next_call()
     await wait_until_all_blocked(script, voter_blockers, STALL_SHARE * script.failover_seconds)
-    # A buggy leader now commits the entries of its old term by counting replicas, and needs time to apply them.
+    # Raft forbids committing old-term entries by counting replicas. The sleep lets a leader with that bug apply them.
     await script.sleep(STALL_SHARE / 2 * script.failover_seconds)
 
-    # Figure 8 (d): the second leader returns, and overwrites the entries of the first leader's old term.
+    # In figure 8 (d) of the Raft paper, the second leader returns and overwrites entries that a majority had stored.
     pause = script.pause(first)
     outage = script.cut_power(*voters)
     script.undo(*(blocker.active_injection for blocker in voter_blockers), outage, second_outage)
     await script.wait_until_serving([second, *voters])
     if await script.wait_for_leader(script.other_nodes(first)) != second:
-        # The second leader lost, so the voters also got an entry of the new term, and the old entries are safe.
+        # The node with the conflicting log lost, as the voters have a newer entry. So nothing can be overwritten.
         return
     await script.wait_for_updates()
     script.undo(pause, *bystander_outages)
@@ -155,20 +154,20 @@ async def reenact_raft_figure_8(script: Script) -> None:
 async def send_commit_index_before_log_repair(script: Script) -> None:
     """Lets a node with uncommitted entries learn the new commit index before it gets the entries that replace them."""
     old_leader = await script.wait_for_stable_leader()
-    # Only outgoing links are blocked, so the leader still appends the updates that followers forward to it.
+    # The leader can receive but not send. So it keeps appending forwarded updates, which it can never commit.
     outgoing_block = script.block_outgoing(old_leader)
     await script.sleep(TAIL_SHARE * script.failover_seconds)
-    # The old leader is killed, so that it cannot hear from the new leader or start an election yet.
+    # The old leader is killed to preserve its uncommitted entries, and to keep it from starting an election.
     outage = script.kill(old_leader)
     leader = await script.wait_for_leader(script.other_nodes(old_leader))
-    # The new leader commits very few updates, so that its commit index stays below the old leader's last log index.
+    # Only one update is awaited, so that the new commit index points into the old leader's uncommitted entries.
     await script.wait_for_updates(1)
     blocker = SyncBlocker(script, leader, ANY_SYNC)
     script.undo(outgoing_block)
     await blocker.wait_until_blocked(script.failover_seconds)
-    # Once a minority is isolated, the new leader cannot be replaced, and cannot commit without the old leader.
-    # A buggy old leader commits its stale entries and refuses to overwrite them, which blocks all new commits.
-    # That gives clients time to read the old leader's wrong state before a snapshot repairs it.
+    # Isolating a minority means that the new leader stays in office, and needs the old leader for every commit.
+    # If a bug makes the old leader commit its stale entries, it refuses the new ones, and the cluster stops committing.
+    # Without new commits, no snapshot overwrites the old leader's wrong state before clients have read it.
     script.isolate(*script.largest_minority(leader, old_leader))
     script.undo(outage)
     await script.wait_until_serving([old_leader])
@@ -188,7 +187,7 @@ async def cut_leader_power_during_sync(script: Script) -> None:
     """Exposes leaders that count their own copy of an entry before it is durable."""
     leader = await script.wait_for_stable_leader()
     script.controls.prepare_power_cut([leader])
-    # These nodes must miss some entries. They are killed, because isolating them would only delay the entries.
+    # A minority must miss some entries. It is killed, because after a mere partition TCP would still deliver them.
     lagging_nodes = script.largest_minority(leader)
     absence = script.kill(*lagging_nodes)
     outage = await cut_power_during_sync(script, [leader])
@@ -217,7 +216,10 @@ async def fail_all_disks_then_cut_power(script: Script) -> None:
 
 
 def fail_syncs(controls: RealControls, nodes: Sequence[str], error: int) -> Injection:
-    """Fails all syncs of the nodes, which may then exit. Undoing the fault restarts them as after a power cut."""
+    """Makes every sync on these nodes fail. A node may react by exiting, which does not count as a bug.
+
+    Undoing the fault kills the nodes, discards their unsynced writes, and restarts them with working disks.
+    """
     ctx, fault_id, sync_fault = controls.ctx, controls.lifecycle.fault.id, SyncFault(error=error)
     failing: list[str] = []
 

@@ -20,11 +20,10 @@ class CompoundFault:
     # Reports describe the fault with this summary, for example "the syncs of all nodes fail".
     summary: str
     run: ScriptFunction
-    # `fault_types` lists the simple faults that the script injects, such as "kill" and "partition".
-    # The script is skipped if the store is not meant to survive one of them, or if the machine cannot inject one.
+    # `fault_types` lists the simple faults that the script uses, such as "kill". It runs only if all are allowed.
     fault_types: frozenset[str]
     needs_leader: bool = True
-    # Many correct stores do not survive an opt-in fault, so it runs only if the user names it.
+    # If `opt_in` is set, the fault runs only when the user names it, because even correct stores may fail under it.
     opt_in: bool = False
     # `caveat` warns that some correct stores do not survive this fault. Reports print it next to a violation.
     caveat: str | None = None

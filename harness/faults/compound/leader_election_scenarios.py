@@ -1,4 +1,4 @@
-"""Defines compound faults that steer elections, so that a node with the wrong log gets its best chance to win."""
+"""Defines compound faults that try to get a node with an outdated log elected, which a correct store must prevent."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ async def isolate_each_new_leader(script: Script) -> None:
 async def reelect_deposed_leader(script: Script) -> None:
     """Exposes votes for the longer instead of the newer log, and mistakes in the repair of a diverged log."""
     old_leader = await script.wait_for_stable_leader()
-    # Delayed responses keep the leader in office for a while, so it appends more entries that it cannot commit.
+    # Late responses hide from the leader that it is cut off, so it appends more entries that it can never commit.
     delay = await script.delay_responses(old_leader, step_count=3)
     lost_requests = script.block_outgoing(old_leader)
     await script.sleep(2 * DELAY_STEP_SHARE * script.failover_seconds)
@@ -44,10 +44,9 @@ async def reelect_deposed_leader(script: Script) -> None:
     script.undo(delay)
     await script.sleep(2 * DELAY_STEP_SHARE * script.failover_seconds)
     script.undo(lost_requests, lost_responses)
-    # The link to the old leader is slowed down, so that repairing its log takes several heartbeat intervals.
-    # The old leader therefore receives the new leader's heartbeats while its log still has conflicting entries.
+    # Slow links delay the repair of the old leader's log, so it gets heartbeats while it still has conflicting entries.
     slow_link = script.delay_messages(script.edges_to(old_leader), SLOW_LINK_SHARE * script.failover_seconds)
-    # The new leader commits only a few entries, so that the old leader's outdated log remains the longer one.
+    # The new leader commits only a few entries, so the old leader's log stays longer and may wrongly win it votes.
     await script.wait_for_updates(3)
     successor = await script.wait_for_leader(script.other_nodes(old_leader))
     script.isolate(successor)
@@ -64,7 +63,7 @@ async def favor_lagging_follower_in_election(script: Script) -> None:
     for _ in range(LAGGING_ROUNDS):
         leader = await script.wait_for_stable_leader()
         lag = script.isolate(*script.largest_minority(leader))
-        # This wait gives the lagging nodes a head start: they already campaign when the others lose the leader.
+        # During this sleep the isolated nodes start to campaign, which gives them a head start in the next election.
         await script.sleep(0.7 * script.failover_seconds)
         await script.wait_for_updates(1)
         isolation = script.isolate(leader)
@@ -81,8 +80,7 @@ async def deliver_stale_connection_after_failover(script: Script) -> None:
     follower, *other_followers = script.other_nodes(leader, *lagging_nodes)
     held_connection = script.hold_connection(leader, follower)
     await script.wait_for_updates()
-    # Once the lagging nodes are isolated, the leader cannot commit without `follower`, whose connection is stalled.
-    # So if an update is still acknowledged, the leader must have reached `follower` over a second connection.
+    # With a minority isolated, commits need `follower`, and succeed only if the leader bypasses the stalled connection.
     lag = script.isolate(*lagging_nodes)
     await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS, timeout_seconds=1.5 * script.failover_seconds)
     script.pause(leader)

@@ -26,14 +26,14 @@ async def cut_power_of_followers(script: Script, *, during_sync: bool = False) -
         await script.wait_for_updates(1)
         outage = script.cut_power(*followers)
     isolation = script.isolate(old_leader)
-    # The links are slowed down, so that the next leader needs a while to learn which entries are committed.
+    # Slow links prolong the time in which a new leader does not yet know what is committed, and may serve stale reads.
     slow_links = script.slow_down_links()
     script.undo(outage)
     await script.wait_until_serving(followers)
     successor = await script.wait_for_leader(followers)
     await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS)
     script.undo(slow_links)
-    # The old leader rejoins the election. The other nodes have newer entries, but a bug may have lost their term.
+    # The old leader returns for the next election. It could wrongly win if the power cut made others forget their term.
     script.isolate(successor)
     script.undo(isolation)
     await script.wait_for_successor(successor)
@@ -45,12 +45,12 @@ async def kill_node_again_after_catch_up(script: Script) -> None:
     leader = await script.wait_for_stable_leader()
     node = script.other_nodes(leader)[0]
     absence = script.kill(node)
-    # Slow links ensure that there are uncommitted entries whenever a node takes a snapshot.
+    # Slow links keep some entries uncommitted at all times, which exposes snapshots that wrongly include such entries.
     slow_links = script.slow_down_links()
     await script.wait_for_updates(MISSED_UPDATES, timeout_seconds=MAX_ABSENCE_FAILOVERS * script.failover_seconds)
     script.undo(slow_links, absence)
     await script.wait_until_serving([node])
-    # With a minority isolated, a commit needs the restarted node. The next commit thus proves that it has caught up.
+    # Isolating a minority makes commits depend on the restarted node, so the next commit proves that it has caught up.
     script.isolate(*script.largest_minority(leader, node))
     await script.wait_for_updates()
     script.undo(script.kill(node))

@@ -106,8 +106,8 @@ class SimulatedControls:
         )
         active = SimulatedFault(fault, tuple(nodes), [ctx.network.peers[source][target] for source, target in edges])
         fault_type.simulated.inject(ctx, active)
-        # In the simulator, only `heal` tells whether a fault took effect, so both checking and undoing must call it.
-        # The result of `heal` is cached, so that the fault is healed only once. The undo directly follows the check.
+        # A simulated fault reports its effect only when it is healed. So checking it, just before the undo, heals it.
+        # Both the check and the undo call `heal`, so its result is cached to heal the fault only once.
         heal_once = cache(lambda: fault_type.simulated.heal(ctx, active))
         return Injection(fault_type.name, heal_once, lambda: any(heal_once().values()) or None)
 

@@ -66,7 +66,7 @@ class RealControls:
         try:
             undo = self._impair_links(pairs, impairment)
         except HostError:
-            # The TCP proxy cannot delay single packets. A partition works instead, since the proxy buffers the data.
+            # The TCP proxy cannot hold back packets. But it buffers data during a partition, which has the same effect.
             return self.block_links(edges)
         return Injection(
             "held messages", undo, lambda: self._verify_links_blocked(self.ctx.partitions.filter_unpartitioned(pairs))
@@ -74,7 +74,7 @@ class RealControls:
 
     def hold_connection(self, edge: Edge) -> Injection:
         undo = self._impair_links(self._edges_to_node_addresses([edge]), {"held_connection": 1.0})
-        # A probe cannot confirm this fault, because only one of the store's own connections is stalled.
+        # Only one existing connection of the store is stalled. A test packet would get through, so there is no check.
         return Injection("held connection", undo, lambda: None)
 
     def delay_messages(self, edges: Sequence[Edge], seconds: float) -> Injection:
@@ -220,7 +220,7 @@ def run_real_compound_fault(compound: CompoundFault, lifecycle: FaultLifecycle, 
         reason = "the cluster did not reach the state that the compound fault needs"
         lifecycle.report_phase(FaultPhase.NOT_REACHED, reason=reason, steps=script.steps)
         return
-    # An aborted script is still reported if it has killed nodes, because those kills have affected the cluster.
+    # Even a script that ended early is reported from here on, because its faults or kills have affected the cluster.
     phase = FaultPhase.TOOK_EFFECT if all(script.verified.values()) else FaultPhase.NO_EFFECT
     lifecycle.report_phase(phase, effective=script.verified, completed=ran_to_end and bool(script.verified))
     wait_until_nodes_serve_again(lifecycle, list(ctx.nodes.values()), steps=script.steps)

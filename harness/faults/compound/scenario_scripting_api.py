@@ -78,7 +78,7 @@ class Script:
         self.rng = Random(fault.parameters.get("seed", 0))  # noqa: S311 - not used for security
         self.nodes = [node for node in dict.fromkeys([*fault.parameters["order"], *node_ids]) if node in node_ids]
         self.steps: list[str] = []
-        # Each key is a mechanism, such as "held messages". Its value is True once a check has seen it work.
+        # For each kind of injected fault, such as "held messages", this says whether a check has confirmed its effect.
         self.verified: dict[str, bool] = {}
         self._active_injections: list[ActiveInjection] = []
         # `_claims` holds each (node, term) pair for which the node has reported that it is the leader.
@@ -178,7 +178,7 @@ class Script:
         claimants = [
             node for node in responsive_nodes if terms[node] and (node, terms[node]) not in self._obsolete_claims
         ]
-        # Term 1 is not recorded, because a store that has no terms reports term 1 for every leader.
+        # Claims are saved to spot deposed leaders later. Term 1 is skipped, as stores without terms always report it.
         self._claims.update((node, terms[node]) for node in claimants if terms[node] > 1)
         return max(claimants, key=terms.__getitem__, default=None)
 
@@ -300,9 +300,9 @@ class Script:
         return self.track_injection(injection, f"delayed {messages} by {duration}", f"ended the delay of {messages}")
 
     def slow_down_links(self) -> ActiveInjection:
-        """Delays each round trip between nodes by about one heartbeat interval.
+        """Delays each round trip between nodes by about one heartbeat interval, which slows down replication.
 
-        A longer delay would cause many split votes.
+        The delay is no longer than that, because elections would otherwise often end in split votes.
         """
         seconds = SLOW_LINK_SHARE * self.failover_seconds
         injection = self.controls.delay_messages(list(combinations(self.nodes, 2)), seconds)
@@ -314,7 +314,7 @@ class Script:
         """Delays the messages to the leader more and more, in steps that are too small to make the leader step down."""
         step_seconds = DELAY_STEP_SHARE * self.failover_seconds
         undos = ExitStack()
-        # The delay is not verified, because a probe would take as long as the delay itself.
+        # No test packet confirms this delay, because waiting for it would hold up the script for the whole delay.
         active = self.track_injection(
             Injection("growing delay", undos.close, lambda: None),
             f"began to delay messages to {leader}, by up to {step_count * step_seconds * 1000:.0f} ms",

@@ -8,10 +8,11 @@ from splitbrain.harness.faults.compound.scenario_scripting_api import FEW_UPDATE
 # The new leader commits this many updates, which changes most keys and so makes the old leader's data stale.
 OVERWRITING_UPDATES = 15
 ROLLBACK_SECONDS = 60.0
-# Responses to the leader are delayed more and more, in this many steps, until the delay exceeds the failover time.
+# Responses to the leader are delayed in this many small steps, so that the leader never misses them and steps down.
+# After the last step, the responses take longer to arrive than the cluster needs to replace its leader.
 DELAY_STEP_COUNT = 14
 
-# These durations are fractions of the time that a leader failover takes, usually two or three election timeouts.
+# The next two durations are fractions of a leader failover, which usually takes two or three election timeouts.
 HELD_RESPONSES_SHARE = 0.1
 # Clients get this long to receive stale reads from the old leader.
 READING_SHARE = 0.3
