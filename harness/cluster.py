@@ -22,7 +22,7 @@ from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.util.units import SECOND
 
 # These HTTP status codes describe the result of a request, even if the store does not speak HTTP.
-# Do not change the numbers: they go into the hash that identifies a simulated run.
+# Do not change the numbers. A simulated run is identified by a hash of all that happens in it, including these codes.
 # The run loop never compares status codes. It uses properties such as `OperationAttempt.was_rejected`.
 STATUS_NO_RESPONSE = 0
 STATUS_OK = 200
@@ -49,11 +49,13 @@ class OperationRequest(msgspec.Struct, frozen=True):
     # The client sends the request to `preferred_node` first.
     # If no node is preferred, reads go to the worker's own node, and updates go to the last known leader.
     preferred_node: str = msgspec.field(name="prefer")
-    deadline_ns: int = msgspec.field(name="deadline")  # The deadline is relative to the time of submission.
+    # The client gives up on the operation this many nanoseconds after it was submitted.
+    deadline_ns: int = msgspec.field(name="deadline")
     attempt_timeout_ns: int = msgspec.field(name="attempt_timeout")
     # `keys_hold_lists` is True for a transaction whose keys hold lists rather than single values.
     keys_hold_lists: bool = msgspec.field(default=False, name="lists")
-    # If `stop_at_refusal` is set, the client tries no other node after a definite failure. Tests of adapters use this.
+    # Normally, if a node refuses a request or is unreachable, the client tries another node. If `stop_at_refusal` is
+    # set, it gives up instead. Tests of adapters use this to see how one particular node responds.
     stop_at_refusal: bool = False
 
 
@@ -92,7 +94,7 @@ class OperationAttempt(msgspec.Struct, frozen=True):
 
     @property
     def was_unavailable(self) -> bool:
-        """Returns whether the node responded "unavailable", and the adapter turned that response into an exception."""
+        """Returns whether the node responded "unavailable", although the adapter reported that as an exception."""
         return not self.definite and self._status_before_adapter_error == STATUS_UNAVAILABLE
 
     @property
@@ -104,9 +106,10 @@ class OperationAttempt(msgspec.Struct, frozen=True):
 
     @property
     def adapter_error(self) -> str | None:
-        """Returns the programming error that the adapter raised, with its file and line, or None if there was none.
+        """Returns the exception that a bug in the adapter's code caused, with its file and line, or None.
 
-        The error is stored in `body`, because a new field would change the hashes that identify simulated runs.
+        It is stored in `body` and has no field of its own. That is because a simulated run is identified by a hash that
+        covers all fields of its attempts, so a new field would change the hash of every known run.
         """
         if self.has_response or not isinstance(self.body, dict):
             return None
@@ -126,17 +129,21 @@ class Completion(msgspec.Struct, frozen=True):
 class Trigger(msgspec.Struct, frozen=True):
     """Says when to start or end a fault, relative to an event: "3 ms after the second leader is elected".
 
-    Events are counted from the start of the run. A trigger that ends a fault fires at the first event, from the nth
-    on, that happens while the fault is active. `harness/faults/triggers.py` evaluates triggers.
+    `on` names the event to wait for. It is one of three things: a kind of event that nodes report, such as
+    `leader-elected`; the start or success of a client operation (`op-invoked`, `op-ok`); or the start or end of a fault
+    (`<fault id>:installed`, `<fault id>:healed`). In a trigger that ends a fault, plain `installed` means the start of
+    that same fault.
 
-    `on` is the kind of a protocol event, `op-invoked`, `op-ok`, `<fault id>:installed` or `<fault id>:healed`. In a
-    trigger that ends a fault, plain `installed` refers to the installation of that same fault.
+    Events are counted from the start of the run. A trigger that ends a fault needs the fault to be active. So if the
+    nth event comes too early, it fires at the next such event during the fault. `harness/faults/triggers.py` evaluates
+    triggers.
     """
 
     on: str
     nth: int = 1  # For example, with `nth=2` the trigger fires the second time that the event occurs.
     after: int = 0  # `after` is the delay after the event, in nanoseconds.
-    # The event must occur at most `within` nanoseconds after the run starts. 0 means before the fault phase ends.
+    # The trigger stops waiting for its event `within` nanoseconds after the start of the run. With 0, it waits until
+    # the end of the period in which faults are injected.
     within: int = 0
     node: str = ""  # Only this node's events are counted; "" counts the events of all nodes.
 
@@ -169,11 +176,13 @@ class Fault(msgspec.Struct, frozen=True):
 
     id: str
     family: str  # `family` is the name of the fault type in `harness/faults/catalog.py`.
-    # `kind` names a variant of the fault type, such as a partition's shape. Without variants, it equals `family`.
+    # Some fault types have variants, such as the different shapes of a partition. `kind` names the variant. For a fault
+    # type without variants, it repeats the type's name.
     kind: str
     # Each target is a node id or a symbolic name such as "leader", which `harness/faults/targets.py` resolves.
     targets: tuple[str, ...]
-    # `parameters["order"]` always exists. It lists the node ids in a random order that depends on the seed.
+    # Every fault has `parameters["order"]`: the node ids, shuffled with the run's seed. A fault that has to choose
+    # among nodes takes them in this order, so that the same seed gives the same choice.
     parameters: dict[str, Any]
     at: FaultTime
     until: FaultTime
@@ -236,20 +245,22 @@ class ClusterTiming(msgspec.Struct, frozen=True):
     """Tells the run loop how to adapt the load and the fault schedule to the speed of a cluster."""
 
     # If set, each fault waits until the cluster has recovered from the previous fault.
-    # A fault that isolates the leader then also lasts until the other nodes have elected a new leader.
+    # Also, a fault that cuts off the leader is then kept active until the other nodes have elected a new one.
     paces_faults: bool
     # A fault that kills the leader is delayed while there is no leader.
     waits_for_leader_to_kill: bool
     # If set, a fault with several steps, such as a sequence of crashes, never overlaps another fault.
     serializes_exclusive_faults: bool
-    # If set, timeouts are scaled to the slowest failover so far. An adapter can declare a fixed scale instead.
+    # If set, the harness measures how long the store takes to replace a lost leader, and gives a slow store longer
+    # timeouts. An adapter can instead declare a fixed factor for the timeouts.
     measures_time_scale: bool
     # If set, some clients use a very long timeout, so that even very late responses appear in the history.
     has_long_timeout_clients: bool
-    # If set, each node gets one read-only client, so that reads continue while all other clients wait for updates.
+    # If set, each node gets one client that only reads. During a fault, all other clients may be stuck waiting for
+    # writes, and then nobody else would test reads.
     has_read_only_clients: bool
-    # The cluster counts as unresponsive if it elects no leader within this time after the last planned fault.
-    # For a slow store, `election_grace_ns` is scaled up like all other timeouts.
+    # After the last planned fault, the cluster has this long to elect a leader and serve again. If it does not, it
+    # counts as unresponsive. For a slow store this time is longer, like all other timeouts.
     election_grace_ns: int
 
 
@@ -291,7 +302,8 @@ class ClusterCapabilities(msgspec.Struct, frozen=True):
     host_can_kill_nodes: bool = True
     # If set, clients call the user's adapter. A missing response can then be the adapter's bug, not the store's.
     runs_adapter_code: bool = True
-    # If set, the cluster can tell when a node refuses to start because an injected bit flip damaged its synced data.
+    # A node may rightly refuse to start after a fault has corrupted its data on disk. If this is set, the cluster can
+    # tell that case from other failures to start.
     reports_corrupted_nodes: bool = False
     # If set, a fault can crash a node at a chosen file system call, such as an fsync.
     has_crash_points: bool = True

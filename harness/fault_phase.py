@@ -4,11 +4,15 @@ from enum import StrEnum
 
 
 class FaultPhase(StrEnum):
-    """A step in the lifecycle of a fault, in the order in which the steps occur. `faults.jsonl` stores the values."""
+    """A stage that a fault can reach, such as installed or healed. `faults.jsonl` stores these values.
 
-    # Some faults wait for an event, such as an election. TRIGGERED means that the event occurred in time.
-    # NOT_REACHED means that the fault never started, because the awaited event or system call did not occur.
-    # END_NOT_REACHED means that the event which should end the fault has not occurred in time.
+    The members are listed in the order in which a fault reaches them.
+    """
+
+    # Some faults start or end upon an event, such as an election, instead of at a fixed time.
+    # TRIGGERED: the awaited event has occurred in time.
+    # NOT_REACHED: the event or system call that should start the fault did not occur, so the fault never started.
+    # END_NOT_REACHED: the event that should end the fault did not occur in time.
     TRIGGERED = "triggered"
     NOT_REACHED = "not-reached"
     END_NOT_REACHED = "end-not-reached"

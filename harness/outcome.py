@@ -25,13 +25,16 @@ class Check(StrEnum):
     UNRESPONSIVE_NODE = "silent"  # A node does not serve, but the run cannot prove that the store is at fault.
     PASS_CRITERION = "requirement"  # noqa: S105 - this names an unmet pass criterion, and is not a password
     UNDECIDED = "undecided"  # The checker ran out of budget or was interrupted.
-    EVENTS = "events"  # Some protocol events of a node may be missing, so its invariants were not fully checked.
+    # Some of the events that a node reported may have been lost, so Raft's invariants were not fully checked for it.
+    EVENTS = "events"
     INFRASTRUCTURE_ERROR = "trouble"  # The host, the adapter or the harness failed.
     HEAL = "heal"  # A fault could not be healed.
     INTERRUPTED = "interrupted"  # The user interrupted the run.
     STOPPED = "stopped"  # The run stopped at its first violation, as `--stop-at-violation` requests.
     ENDED = "ended"  # The run ended early, but not through Ctrl-C or `--stop-at-violation`.
-    CONTROL = "control"  # The violation follows a fault that a correct store need not survive, such as a lying fsync.
+    # The violation was to be expected: it follows a fault that even a correct store need not survive, such as an fsync
+    # that reports success without syncing.
+    CONTROL = "control"
     GUARANTEE_HELD = "kept"  # The run passed, and no check found a problem.
     # This finding is a plain message that comes from no check, such as the reason why a run could not start.
     MESSAGE_ONLY = "said"

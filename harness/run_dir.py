@@ -146,9 +146,10 @@ def _shorten_log(log: Path, failed_at: float) -> int:
 
 
 def _find_line_near_time(text: mmap.mmap, unix_time: float) -> int:
-    """Returns the offset of the first line with a timestamp within a few seconds of `unix_time`, or 0.
+    """Returns the offset of a log line that was written within a few seconds of `unix_time`, or 0 if none is found.
 
-    Only minutes and seconds are compared, because they are the same in nearly all time zones.
+    The log's time zone is unknown. So this searches only for the minutes and seconds, as in `:42:07`, which are the
+    same in nearly all time zones.
     """
     for offset_seconds in range(-FAILURE_WINDOW_SECONDS, FAILURE_WINDOW_SECONDS):
         timestamp = dt.datetime.fromtimestamp(unix_time + offset_seconds, dt.UTC)

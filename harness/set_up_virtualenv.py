@@ -49,7 +49,8 @@ UV_VARIABLE_BY_PIP_SETTING = {
 }
 # uv expects a comma-separated list in these environment variables, and a space-separated list in all others.
 COMMA_SEPARATED_UV_VARIABLES = {"UV_FIND_LINKS"}
-# Every run imports these modules, so the setup compiles them to bytecode, in two groups that use one CPU each.
+# Every run imports these modules, so the setup compiles them to bytecode in advance. Each of the two strings is
+# imported by its own process, in parallel.
 PRECOMPILED_IMPORTS = (
     "pandas, pyarrow.parquet",
     "altair, splitbrain.harness.__main__, splitbrain.harness.commands.run",
@@ -221,7 +222,10 @@ def _create_empty_venv(root: Path, venv: Path) -> None:
 
 
 def _remove_or_rename_old_venv(root: Path, venv: Path) -> None:
-    """Deletes an environment that this module created. Anything else at that path is renamed, and so preserved."""
+    """Clears the path `venv` for a new virtual environment.
+
+    An old environment that this module created is deleted. Anything else may be the user's, so it is only renamed.
+    """
     if (venv / STAMP_FILE).exists():
         shutil.rmtree(venv)
     elif os.path.lexists(venv):
@@ -256,7 +260,7 @@ def _find_or_install_uv(root: Path) -> Path | None:
 
 
 def _read_lock_entries(lock_file: Path) -> dict[str, str]:
-    """Maps each `name==version` in a lock file to its whole entry, whose comments can differ between lock files."""
+    """Maps each `name==version` in a lock file to the full text of its entry, including hashes and comments."""
     text = lock_file.read_text(encoding="utf-8")
     entries = re.findall(r"(?ms)^([A-Za-z0-9]\S*==\S+.*?)(?=^[A-Za-z0-9]|\Z)", text)
     return {entry.split()[0]: entry for entry in entries}
@@ -345,7 +349,8 @@ def _run_tool(command: list[str], environment: dict[str, str] | None = None) -> 
         text=True,
         errors="replace",
         check=False,
-        # The child must inherit the setup lock, which is the only inheritable file descriptor.
+        # The child inherits the lock that keeps two setups from running at once, so the lock stays held even if this
+        # process is killed. No other file descriptor is marked as inheritable.
         close_fds=False,
     )
 

@@ -10,8 +10,8 @@ from splitbrain.workloads.generator import is_read
 def is_update(request: OperationRequest) -> bool:
     """Returns whether the request may change the store's data.
 
-    Requests use the names of the adapter's methods, which can differ from the names in the history. For example, the
-    `read` of a list is requested as `elements`.
+    A request names its operation after the adapter method that performs it. That can differ from the operation's name
+    in the history: reading a list is `read` in the history, but `elements` in a request.
     """
     if request.f.replace("-", "_") in {*READ_OPERATIONS, "peek"}:
         return False

@@ -54,7 +54,10 @@ class ClusterBackend:
         return data_folder
 
     def address_of_host(self, last_octet: int) -> str:
-        """Returns the IP address of a node or client process, or HOST:PORT if the adapter's port does not apply."""
+        """Returns the IP address of the node or client process whose address ends in `last_octet`.
+
+        Nodes that the user runs on other hosts each have a port of their own, so for them the result is HOST:PORT.
+        """
         raise NotImplementedError
 
     def wrap_program(self, program: NodeProgram) -> NodeProgram:

@@ -31,7 +31,8 @@ class ReportQueue:
         self._errors: deque[BaseException] = deque()
         self._poll_needs_wakeup = False
         self._wakeup_fd = os.eventfd(0, os.EFD_CLOEXEC)
-        # The eventfd is closed only on garbage collection, because threads may still write to it after shutdown.
+        # Other threads may still write to this eventfd after the cluster has shut down. So it stays open until this
+        # queue is garbage collected.
         weakref.finalize(self, os.close, self._wakeup_fd)
         self._readers: dict[int, Callable[[], object]] = {self._wakeup_fd: partial(os.eventfd_read, self._wakeup_fd)}
 
@@ -53,8 +54,11 @@ class ReportQueue:
     def watch_fd(self, fd: int, read: Callable[[], object]) -> Callable[[], object]:
         """Makes `poll` call `read` whenever the file descriptor is readable, until `read` returns False.
 
-        This saves a reader thread, and a wake-up for each report. Returns a function that ends the watch. The caller
-        must call that function before it closes the file descriptor, and not during a `poll`.
+        This lets the main loop read a pipe itself. The alternative, a thread that reads the pipe, would have to wake up
+        the main loop for each message.
+
+        Returns a function that ends the watch. The caller must call that function before it closes the file descriptor,
+        and not during a `poll`.
         """
         self._readers[fd] = read
         return partial(self._readers.pop, fd, None)
@@ -62,7 +66,8 @@ class ReportQueue:
     def poll(self, until_ns: int) -> list[ClusterReport]:
         """Waits until there is a report or the clock reaches `until_ns`, and returns all queued reports."""
         while True:
-            # The wake-up is requested before the queue is checked. Otherwise a report added in between would be missed.
+            # Other threads wake this one only while this flag is set. It is set before the queue is checked, because
+            # otherwise a report could arrive between the two steps, and wake nobody.
             self._poll_needs_wakeup = True
             timeout_ns = 0 if self._reports or self._errors else max(0, until_ns - self.now())
             readable_fds = _wait_until_readable(self._readers, timeout_ns / SECOND)

@@ -208,9 +208,9 @@ class ContainerNodeRuntime:
             elif self.is_stopped():
                 api.unpause(container_id)
         except APIError as error:
-            # If the container has just exited, Docker's API returns an error. That error is harmless, and is ignored.
-            # Killing an exited container gives HTTP 409 in both Docker and Podman, but with different messages.
-            # Pausing an exited container gives "is not running" in both, but Podman's status is HTTP 500.
+            # Signaling a container that has just exited gives an error, which is harmless and is ignored here. Docker
+            # and Podman report it differently, so it takes two tests to recognize. After a kill, the two agree on the
+            # HTTP status, 409. After a pause, they agree only on the words "is not running".
             is_kill_conflict = uses_kill and error.status_code == HTTPStatus.CONFLICT
             if not is_kill_conflict and "is not running" not in str(error):
                 raise

@@ -2,12 +2,13 @@
 
 The node is killed at a crash point, which is a file system call such as a certain fsync or rename.
 
-The crash happens before the cluster has formed, so the main loop cannot inject it. Afterwards the crash is added to the
-schedule as a fault with the phase `first-start`. The loop only reports that fault, and a replay finds it there.
+The main loop injects all other faults, but it runs only once the cluster has formed, which is too late for this one. So
+this module performs the crash itself. Afterwards it adds the crash to the run's list of faults, marked `first-start`,
+so that the report shows it and a replay repeats it.
 
-If the node cannot start after the crash, that counts as a failure of the store. So a search over many runs begins with
-one run in which the first start is undisturbed. That run reveals the crash points, and shows that the node starts when
-it is not crashed.
+If the node cannot start after the crash, the store is blamed. That is justified only if the node does start without a
+crash. So a series of runs begins with one run in which the first start is undisturbed. That run also reveals the crash
+points.
 """
 
 from __future__ import annotations
@@ -43,14 +44,16 @@ from splitbrain.harness.outcome import Check
 from splitbrain.harness.util.errors import HostError
 
 FAULT_ID = f"{CRASH.name}-0"
-# The crash is a plain kill, not a simulated power cut, so the node keeps its unsynced data.
-# A power cut would be unfair here: the adapter's set-up scripts may write files without syncing them.
+# The node is killed with SIGKILL, so it keeps the data that it has not synced. A simulated power cut would also discard
+# files that the adapter's set-up scripts wrote without syncing, and the store would be blamed for that.
 CRASH_KIND = "kill"
-# Once every possible crash during a first start has been tried, only this fraction of runs repeats one.
+# Successive runs crash a starting node at one file system call after another. Once all calls have been tried, only this
+# fraction of runs still crashes a node during its first start.
 REPEAT_SHARE = 1 / 4
 POLL_INTERVAL_SECONDS = 0.05
 START_TIMEOUT_SECONDS = 20.0
-# A node has finished starting if it accepts connections and has made no new kind of file system call for this long.
+# Some stores keep setting up their files after they have opened their port. So a start counts as finished only when the
+# port is open, and the node has made no new kind of file system call for this long.
 QUIET_SECONDS = 1.0
 # A crashed node gets several tries to start, because some stores repair their files, exit, and expect a restart.
 MAX_START_ATTEMPTS = 3
@@ -59,10 +62,10 @@ MAX_SHEBANG_BYTES = 256
 
 
 class FirstStart:
-    """Defines the hooks for crashing a node while it starts for the first time. In this base class they do nothing.
+    """Represents an undisturbed first start of the nodes: all its methods do nothing.
 
-    The cluster calls `inspect_program` and `arm_crash_trap` before it starts its nodes, and `crash_and_restart_node`
-    while the nodes are starting.
+    The subclass `FirstStartCrash` overrides them to crash a node. The cluster calls `inspect_program` and
+    `arm_crash_trap` before it starts its nodes, and `crash_and_restart_node` while the nodes are starting.
     """
 
     def __init__(self) -> None:
@@ -70,7 +73,7 @@ class FirstStart:
         self.crash_coverage = CrashCoverage()
 
     def inspect_program(self, program: NodeProgram) -> None:
-        """Looks at a node's command line, and decides whether crashing this node should be skipped."""
+        """Receives a node's command line before the node starts, so that a subclass can call off its crash."""
 
     def arm_crash_trap(self, disks: Disks | None) -> None:
         """Tells the interceptor of file system calls to stop the node when it makes the chosen call."""
@@ -82,7 +85,10 @@ class FirstStart:
         """Adds the crash that has happened to the run's fault schedule, so that a replay repeats it."""
 
     def record_failed_opening(self, log: RunLog) -> None:
-        """Records the crash in the run log if the run failed before the main loop, which normally records it."""
+        """Adds the crash to the run log if the run has failed during start-up.
+
+        Normally the main loop logs the crash, but such a run never gets that far.
+        """
 
 
 class FirstStartCrash(FirstStart):
@@ -103,9 +109,10 @@ class FirstStartCrash(FirstStart):
         self._failed_start: NodeExit | None = None
 
     def inspect_program(self, program: NodeProgram) -> None:
-        """Cancels a randomly generated crash if the node is started by a shell script.
+        """Cancels the crash if the node is started by a shell script, unless the fault schedule asks for the crash.
 
-        The adapter's author usually wrote that script. If it cannot resume after a crash, the store is not to blame.
+        Such a script usually comes from the adapter's author, and is not part of the store. If a crash left the script
+        unable to run again, the store would be blamed wrongly.
         """
         if program.name == self._node and not self._is_scheduled:
             self._is_skipped = is_shell_command(program.command, program.environment)
@@ -122,7 +129,8 @@ class FirstStartCrash(FirstStart):
         try:
             self._await_trap_or_startup(node, disks)
         except HostError:
-            # The kernel cannot intercept system calls here. A later check reports that crash faults are unsupported.
+            # On this machine, system calls cannot be intercepted, so the node cannot be crashed at one. The user learns
+            # that later, when the harness tests which fault types work here.
             return
         point = disks.close_trap(self._node)
         seen_points = disks.trap_state(self._node).seen
@@ -165,7 +173,8 @@ class FirstStartCrash(FirstStart):
     def _restart_after_crash(self, node: ClusterNode, context: FaultContext) -> None:
         node.allow_exit(self._fault.id, excuse_log=False)
         for _ in range(MAX_START_ATTEMPTS):
-            # This trap never fires. It only lists the node's file system calls, which show when the start-up is over.
+            # The node must not be stopped again, so this trap names no call to stop at. It is set because a trap also
+            # records the node's file system calls, and those show when the start-up is over.
             context.disks.arm_trap(
                 self._node, build_syscall_trap_for_crash(CrashChoice(NodePhase.FIRST_START, {}), CRASH_KIND)
             )
@@ -199,9 +208,9 @@ class FirstStartCrash(FirstStart):
 def plan_crash_during_first_boot(log: RunLog, earlier_runs: CoverageRecord | None) -> FirstStart:
     """Decides whether, and at which file system call, a node is killed during its very first start.
 
-    A crash in the fault schedule has priority. Otherwise this function may generate a crash, but only if `earlier_runs`
-    is given. `earlier_runs` lists the file system calls at which earlier runs have crashed nodes. Raises
-    `ClusterError`.
+    If the run's fault schedule contains such a crash, that one is used. Otherwise a crash may be chosen here, with the
+    help of `earlier_runs`: the record of the calls at which earlier runs have crashed nodes. If that is None, no crash
+    is chosen. Raises `ClusterError`.
     """
     for fault in log.schedule:
         if fault.family == CRASH.name and fault.parameters.get("phase") == NodePhase.FIRST_START:
@@ -243,7 +252,8 @@ def is_shell_command(command: Sequence[str], environment: Mapping[str, str]) -> 
         with Path(shutil.which(executable, path=environment.get("PATH")) or executable).open("rb") as file:
             first_line = file.readline(MAX_SHEBANG_BYTES).decode(errors="replace")
     except OSError:
-        # The executable may exist only inside a container image, where its shebang cannot be read.
+        # The file cannot be read, for example because it exists only inside a container image. It is then assumed not
+        # to be a script.
         return False
     if not first_line.startswith("#!"):
         return False

@@ -129,16 +129,16 @@ def _make_node_ids(node_count: int) -> list[str]:
 
 
 def find_nodes_that_must_join(folder: Path, node_count: int) -> list[str]:
-    """Returns the nodes that have no data although the folder holds the data of an existing cluster.
+    """Returns the nodes that are new to an existing cluster: they have no data yet, while other nodes do.
 
-    Such nodes must wait until the existing cluster adds them. If they started as founders, they could elect a leader
-    among themselves and form a second cluster.
+    Such nodes must wait until the existing cluster adds them. If they started as initial members, they could elect a
+    leader among themselves and form a second cluster.
     """
     if not (folder / FOUNDED_MARKER_FILE).exists():
         return []
     empty_nodes = [node for node in _make_node_ids(node_count) if not any((folder / node / "data").glob("*"))]
     if len(empty_nodes) == node_count:
-        # All data of the earlier cluster is gone, so all nodes become the initial members of a new cluster.
+        # No node has any data left, so there is no cluster to join. The nodes form a new one.
         return []
     return empty_nodes
 

@@ -51,8 +51,8 @@ from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.threads import map_in_threads
 
 PYTHON_PROBE_TIMEOUT_SECONDS = 20.0
-# A store's image does not contain the harness, so node_init_process.py and setuid.py are passed to `python -c` as
-# source code.
+# These two scripts must run inside the store's containers, whose image does not contain them. So their source code is
+# passed on the command line, with `python -c`.
 INIT_SOURCE = Path(node_init_process.__file__).read_text(encoding="utf-8")
 SETUID_SOURCE = Path(setuid.__file__).read_text(encoding="utf-8")
 BIND_SOURCE_MODULE = "splitbrain.harness.net.proxy.force_source_ip"
@@ -169,7 +169,8 @@ class DockerBackend(ClusterBackend):
         self, address: str, python_arguments: Sequence[str], streams: tuple[int, int, int]
     ) -> ProcessHandle:
         *arguments, client_module = python_arguments
-        # A client gets its own source IP address only if the harness had the privileges to add it to the bridge.
+        # If the harness controls the Docker bridge, it has added an IP address there for each client process. The
+        # client is then run under a wrapper that makes its connections come from that address.
         if self.network:
             arguments += [BIND_SOURCE_MODULE, address, self.bridge.subnet]
         return super().start_client_process(address, (*arguments, client_module), streams)
@@ -213,7 +214,7 @@ class DockerBackend(ClusterBackend):
 def _find_python_in_image(engine: Engine, image: Image) -> str | None:
     """Returns the command that starts Python in containers of the image, or None if the image has no usable Python."""
     if image.folders:
-        # This image mounts the host's folders, so the container can run the same Python as the harness.
+        # Containers of this image have the host's folders mounted, including the harness's own Python.
         return sys.executable
     arguments = ["-c", "import ctypes; print('python3')"]
     try:
@@ -232,7 +233,10 @@ def open_docker_cluster(
     families: Collection[str] = (),
     first_start: FirstStart | None = None,
 ) -> RealCluster:
-    """Starts a cluster of containers that is prepared for the fault types in `families`, and waits until it serves.
+    """Starts a cluster of containers, and waits until all nodes accept connections.
+
+    `families` names the fault types that the run will inject. Some of them need the nodes' fsync calls to be
+    intercepted from the start.
 
     Cleans up and raises `ClusterError` if Docker is unavailable or refuses, or if a node does not start.
     """

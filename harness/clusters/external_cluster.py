@@ -50,7 +50,8 @@ class ExternalNodeRuntime:
         self._node = node
         self._host_and_port = host_and_port
         self._call_adapter = call_adapter
-        # Each flag is set before the adapter kills or pauses the node, because even a failed call may have worked.
+        # These flags say that the node may be dead or paused. They are set before the adapter is asked to kill or pause
+        # it, because even a call that raises an error may have worked.
         self._kill_requested = False
         self._pause_requested = False
         self._is_detached = False
@@ -59,17 +60,20 @@ class ExternalNodeRuntime:
         raise ClusterError(f"{program.name} is an external node, so Splitbrain cannot start another program on it")
 
     def start(self) -> None:
-        """Restarts the node through the adapter. The first call skips that, because an external node already runs."""
+        """Restarts the node through the adapter.
+
+        The first call, at the beginning of the run, starts nothing, because the user's node is already running.
+        """
         if self.pid:
             self._call_adapter(self._node, "start", (), ACTION_TIMEOUT_SECONDS)
         self.pid += 1
         self._kill_requested = self._pause_requested = False
 
     def send_signal(self, number: signal.Signals) -> None:
-        """Calls the adapter's method for the signal.
+        """Kills, pauses or resumes the node through the adapter, for SIGKILL, SIGSTOP or SIGCONT.
 
-        SIGTERM means that the run is over. An external node must keep running then, so this signal and all later ones
-        are ignored.
+        The harness sends SIGTERM to shut nodes down at the end of a run. This node belongs to the user and must keep
+        running, so SIGTERM and all signals after it are ignored.
         """
         if number == signal.SIGTERM:
             self._is_detached = True
@@ -85,7 +89,7 @@ class ExternalNodeRuntime:
             self._pause_requested = False
 
     def is_stopped(self) -> bool:
-        """Returns whether the node was paused and no longer responds."""
+        """Returns whether a requested pause has taken effect, which shows in the node no longer responding."""
         if not self._pause_requested:
             return False
         try:
@@ -98,7 +102,10 @@ class ExternalNodeRuntime:
         return set()
 
     def exit_status(self) -> int | None:
-        """Returns -SIGKILL if the node was killed and its port is closed, else None. A kill can fail silently."""
+        """Returns -SIGKILL once a requested kill has taken effect, and None otherwise.
+
+        The adapter's kill command may fail without an error. So the node counts as dead only when its port is closed.
+        """
         if self._kill_requested and not is_port_open(self._host_and_port, PROBE_TIMEOUT_SECONDS):
             return -signal.SIGKILL
         return None
@@ -131,7 +138,10 @@ class ExternalNetwork:
         return [pair for pair in pairs if all(address in self._nodes_by_address for address in pair)]
 
     def _call_adapter_for_pair(self, method: str, pair: AddressPair, timeout_seconds: float) -> Any:
-        """Calls an adapter method such as `cut` for one link: on the target node, with the source node as argument."""
+        """Calls an adapter method for the link from a source node to a target node.
+
+        The method acts on the target. For the link from n1 to n2, `cut` is called on n2 with the argument n1.
+        """
         source, target = (self._nodes_by_address[address] for address in pair)
         return self._call_adapter(target, method, (source,), timeout_seconds)
 
@@ -173,7 +183,10 @@ class ExternalNetwork:
     remove_impairment = add_impairment
 
     def probe_reachability(self, pairs: Collection[AddressPair]) -> dict[AddressPair, bool]:
-        """Probes each pair through the adapter, and omits the pairs whose target node does not respond."""
+        """Asks the adapter, for each (source, target) pair, whether the target can receive from the source.
+
+        If the adapter's call fails, for example because the target is down, the pair is left out of the result.
+        """
         reachability = {}
         for pair in self._select_node_pairs(pairs):
             try:
@@ -223,7 +236,7 @@ class ExternalBackend(ClusterBackend):
             raise ClusterError(f"{method} of {node}: {error}") from error
 
     def address_of_host(self, last_octet: int) -> str:
-        """Returns HOST:PORT for a node. Client processes have no addresses of their own, and get a placeholder."""
+        """Returns a node's HOST:PORT. Clients run on this host without addresses of their own, so they get a label."""
         node_index = last_octet - FIRST_NODE_OCTET
         if 0 <= node_index < len(self._addresses):
             return self._addresses[node_index]

@@ -16,17 +16,19 @@ EVENT_HEADER_KEYS = frozenset({"v", "t", "node", "kind"})
 
 
 class LeaderTracker:
-    """Finds out which node is the leader. Reads the nodes' event files or, if there are none, polls the nodes.
+    """Finds out which node is the leader, and numbers the successive leaders with terms, as Raft does.
 
-    A polled node returns its term if it is the leader, and 0 otherwise. Some stores have no terms, and their leader
-    always returns 1 (True). For such a store, the tracker counts each change of leader as a new term.
+    If the nodes write their elections to event files, the tracker uses those. Otherwise it asks each node regularly.
+    The leader answers with its term, and other nodes answer 0. In a store without terms the leader always answers 1, so
+    the tracker counts the changes of leader itself.
     """
 
     def __init__(self, reports: ReportQueue) -> None:
         self.leaders = LeaderHistory()
         self._reports = reports
         self._claimed_terms: dict[str, int] = {}
-        # The store is known to have Raft-like terms once a node reports a term above 1. Other stores always report 1.
+        # Not every store numbers its leaders with terms, as Raft does. In those that do not, a leader always reports
+        # the term 1. So a higher term proves that this store has real terms.
         self._store_has_terms = False
         self._unresponsive_nodes: set[str] = set()
 
@@ -72,16 +74,17 @@ class LeaderTracker:
         """Returns the new leader's term: the term that it reported or, in a store without terms, a count of leaders."""
         if claimed_term > 1:
             return claimed_term
-        # For a store without terms, the tracker invents them: the term goes up by 1 whenever the leader changes.
-        # If the same node is the leader again after a restart, the term stays the same.
+        # This store has no terms, so the tracker makes them up: it adds 1 whenever a different node becomes the leader.
+        # A node that restarts and leads again therefore keeps its term.
         if node == self.leaders.current:
             return self.leaders.term
         return self.leaders.term + 1
 
     def _record_resignation(self, node: str, at_ns: int, *, was_unresponsive: bool) -> None:
         self._reports.add(NodeEvent(node=node, kind="resigned", at=at_ns, fields={"term": self.leaders.term}))
-        # In a store without terms, two nodes may claim to lead. When one resigns, the other counts as newly elected.
-        # An old leader that resigns right after a restart or a pause does not count as an election.
+        # In a store without terms, two nodes may both claim to lead, and nothing says which claim is newer. If the
+        # presumed leader resigns, the other node is therefore recorded as newly elected. The exception is a leader that
+        # resigns right after being unresponsive, as after a restart or a pause.
         other_claimants = [
             other for other, term in self._claimed_terms.items() if term and other not in self._unresponsive_nodes
         ]

@@ -112,7 +112,7 @@ class LocalBackend(ClusterBackend):
         )
 
     def _move_data_to_run_folder(self, temporary_root: Path) -> None:
-        # An adapter may have written files next to a node's data folder, so those files are moved as well.
+        # Each node's whole temporary folder is moved, because the adapter may have put files beside the data folder.
         for source in temporary_root.glob("*/*"):
             destination = self.folder / "nodes" / source.parent.name / source.name
             destination.unlink(missing_ok=True)
@@ -125,7 +125,8 @@ class LocalBackend(ClusterBackend):
     def wrap_program(self, program: NodeProgram) -> NodeProgram:
         environment = {**os.environ, **program.environment}
         # Nodes restart often, and a store written in Python starts much faster with cached bytecode.
-        # With PYTHONDONTWRITEBYTECODE, the bytecode goes into Splitbrain's cache folder instead of the source tree.
+        # PYTHONDONTWRITEBYTECODE would prevent that caching. So it is replaced by a setting that still keeps the source
+        # tree clean, by writing the bytecode to Splitbrain's cache folder.
         if environment.pop("PYTHONDONTWRITEBYTECODE", ""):
             environment["PYTHONPYCACHEPREFIX"] = str(cache_folder() / "bytecode")
         command = program.command
@@ -150,7 +151,10 @@ def open_local_cluster(
     families: Collection[str] = (),
     first_start: FirstStart | None = None,
 ) -> RealCluster:
-    """Starts a cluster of processes that is prepared for the fault types in `families`, and waits until it serves.
+    """Starts a cluster of local processes, and waits until all nodes accept connections.
+
+    `families` names the fault types that the run will inject. Some of them need the nodes' fsync calls to be
+    intercepted from the start.
 
     Cleans up and raises `ClusterError` if the cluster cannot be started.
     """
@@ -162,7 +166,8 @@ def open_local_cluster(
         reports,
         say,
         needs_sync_tracking=any_fault_needs_fsync_interception(families),
-        # Only the built-in store writes Raft events, and it never drops root privileges. Any other store might.
+        # Some stores switch from root to another user. Splitbrain's built-in store is the only one known not to. It is
+        # recognized here by being the only store that writes event files.
         nodes_may_drop_root=not adapter.capabilities.events,
     )
     backend.run_as = adapter.capabilities.run_as

@@ -27,7 +27,8 @@ LOG_POLL_SECONDS = 0.05
 # A thread that waits for a node to exit wakes up this often, to check whether it should shut down.
 EXIT_WAIT_SECONDS = 10.0
 READ_BYTES = 1 << 18
-# This text marks the event for a Raft log append. Few runs need these frequent events, so they are usually skipped.
+# A node writes an event line with this text whenever it appends to its Raft log. There are very many such lines, and
+# few runs need them, so by default they are skipped without being parsed.
 APPEND_EVENT_MARKER = b'"kind":"appended"'
 
 
@@ -56,7 +57,8 @@ class LogTailer:
         self._on_error = reports.report_error
         # Data folders are searched for text logs too, except in the built-in store, whose log files are Raft logs.
         self._log_sizes = LogSizeRecorder([node.folder for node in self._nodes], reports.now, with_data=not event_files)
-        # Log timestamps count from the cluster's start, which is before the run's start. This event records the gap.
+        # The times of log lines count from the cluster's start, but reports count from the run's start, which is later.
+        # This event is stored with its time on both scales, so that a report can convert between them.
         now_ns = reports.now()
         reports.add(NodeEvent(node="", kind=LOG_TIMES_START_EVENT, at=now_ns, fields={"clock": now_ns}))
         self._decoder = msgspec.json.Decoder(dict[str, Any])
@@ -97,7 +99,8 @@ class LogTailer:
         try:
             while not self._closing.is_set():
                 has_exited = not node.is_down and node.runtime.await_exit(EXIT_WAIT_SECONDS) is not None
-                # A fault marks a node as down before it kills the node, so such an exit is not reported as unexpected.
+                # `is_down` is checked again after the wait. A fault sets it before it kills a node, so this leaves only
+                # the exits that no fault has caused.
                 if has_exited and not node.is_down:
                     self._exited_nodes.put(node)
                 self._closing.wait(LOG_POLL_SECONDS)
@@ -118,7 +121,10 @@ class LogTailer:
             self._on_events(events)
 
     def _decode_event(self, line: bytes) -> dict[str, Any] | None:
-        """Returns the event in a line, or None if the line is empty, was torn by a kill, or is other output."""
+        """Parses a line of a node's event file. Returns None if the line is not a complete event.
+
+        The line may be empty, be other output of the node, or be cut off because the node was killed while writing it.
+        """
         try:
             event = self._decoder.decode(line)
         except msgspec.DecodeError:

@@ -67,9 +67,10 @@ class PortMonitor:
         return is_undecided
 
     def _check_daemonized(self, node: ClusterNode, pid: int) -> None:
-        """Probes a node whose main program has exited. An open port means that the store has daemonized.
+        """Finds out whether a node whose main program has exited is dead, or has only moved to the background.
 
-        If the port stays closed, the store has died, and its remaining processes are killed.
+        If its port is open, the store lives on as a daemon. If the port stays closed for several probes, the store has
+        died, and its remaining processes are killed.
         """
         if pid in self._daemonized_pids:
             return

@@ -66,7 +66,10 @@ class Nemesis:
             return format_engine_error(error)
 
     def preparation_steps(self, fault_types: Collection[str]) -> list[Callable[[FaultContext], None]]:
-        """Returns the set-up functions that must run before clients start, for these fault types. Lists each once."""
+        """Returns the functions that these fault types need to have run before the first client operation.
+
+        A function that several types share is listed only once.
+        """
         implementations = [FAULT_TYPES[name].real for name in fault_types]
         return list(dict.fromkeys(real.before_load for real in implementations if real and real.before_load))
 
@@ -109,7 +112,8 @@ class Nemesis:
         if FAULT_TYPES[fault.family].targets_nodes:
             candidates = list(nodes)
             if can_target:
-                # If all nodes are down, the fault may target any of them, because they will be restarted.
+                # Nodes that are up are preferred as targets. If there are none, any node will do, since it will come
+                # back up.
                 candidates = available_nodes or ordered_nodes
             target_nodes = resolve_targets(fault, leader, candidates)
             lifecycle.resolved["nodes"] = list(target_nodes)
@@ -135,7 +139,10 @@ class Nemesis:
         self._lifecycles[fault_id].request_heal()
 
     def abandon_faults(self) -> None:
-        """Stops all faults without healing them, because their nodes and network are about to be removed."""
+        """Stops the threads of all faults at shutdown, without undoing the faults.
+
+        Undoing them is unnecessary, because the nodes and the network are about to be removed.
+        """
         for lifecycle in self._lifecycles.values():
             lifecycle.request_heal(abandon=True)
         deadline = time.monotonic() + ABANDON_TIMEOUT_SECONDS

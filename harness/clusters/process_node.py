@@ -84,12 +84,16 @@ class ProcessNodeRuntime:
                 )
         except (OSError, HostError) as error:
             raise ClusterError(f"{program.name} could not be started: {error}") from error
-        # The previously killed pids are forgotten, because the kernel may reuse them for other processes.
+        # `_killed_pids` lists the processes of the node's previous start. It is cleared, because the kernel may give
+        # those pids to other processes.
         self._killed_pids = set()
         self._ledger.record_process(self.pid, program.name)
 
     def _open_stdin(self, data_folder: Path) -> AbstractContextManager[IO[bytes] | socket.socket]:
-        """Opens the socket that connects the seccomp launcher to the disk daemon, or /dev/null without a daemon."""
+        """Opens the standard input for a node: a socket to the daemon that intercepts its fsyncs, or else /dev/null.
+
+        `seccomp_launcher.py`, which starts the node's program, uses that socket to set up the interception.
+        """
         if self._disks:
             return self._disks.open_launcher_socket(self._program.name, data_folder)
         return open(os.devnull, "rb")
@@ -161,7 +165,7 @@ class ChildProcessStarter:
         folder: Path,
         streams: tuple[int, int, int],
     ) -> ChildProcess:
-        """Starts a child process, and ignores `address`. Raises `OSError`."""
+        """Starts a child process. It uses the host's own network, so `address` is ignored. Raises `OSError`."""
         stdin, stdout, stderr = streams
 
         def spawn_child() -> subprocess.Popen[bytes]:

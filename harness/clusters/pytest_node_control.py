@@ -22,12 +22,14 @@ from splitbrain.harness.util.text import escape_for_terminal
 
 POLL_INTERVAL_SECONDS = 0.01
 CRASH_POINT_TIMEOUT_SECONDS = 20.0
-# A test can pause a node at these kinds of file system calls. An open() counts as a create or a truncate.
+# A test can pause a node at these kinds of file system calls. "open" is not among them, because a call of open() is
+# reported by its effect, as "create" or "truncate".
 # Plain writes are not intercepted, because that would slow down every request.
 CALL_KINDS = {signature.kind for signature in SYSCALL_SIGNATURES.values()} - {"open", WRITE_CALL}
-# This trap records a node's file system calls but never stops the node, because no call has an empty name.
+# A trap normally pauses a node at a named file system call, and records all calls along the way. This one waits for a
+# call with an empty name. There is no such call, so it only records.
 RECORD_ONLY_TRAP = TrapSpec(TrapMode.BEFORE, only="")
-# If a test injects an I/O error, the node may exit without failing the test. This text explains such an exit.
+# A node may exit after a test has injected an I/O error. This text is recorded as the reason why that is allowed.
 FAILED_CALL_EXCUSE = "a call that the test has failed"
 
 
@@ -38,7 +40,7 @@ class ObservedNode:
     """
 
     def __init__(self, cluster: RealCluster, name: str, raise_if_cluster_failed: Callable[[], None]) -> None:
-        """Wraps a node. `raise_if_cluster_failed` raises `ClusterError` once any node has exited unexpectedly."""
+        """Wraps the node `name`. The given callback raises `ClusterError` if any node has exited unexpectedly."""
         self.name = name
         self.process = cluster.nodes[name]
         self.time_scale = max(1.0, cluster.adapter.capabilities.time_scale)
@@ -107,7 +109,8 @@ class ObservedNode:
             self.process.mark_down()
         if self.process.await_exit() is None:
             raise ClusterError(f"{self.name} did not exit after SIGKILL")
-        # An injected I/O error permits the node to exit. That permission ends now, because the node was killed.
+        # If the test injected an I/O error, the node was allowed to exit because of it. That process is gone now, so
+        # any exit after the restart must fail the test again.
         self.process.forbid_exit(FAILED_CALL_EXCUSE)
         if self.is_held():
             self.release()
@@ -155,12 +158,16 @@ class NodeControl:
         self._node.kill()
 
     def cut_power(self, seed: int = 0) -> None:
-        """Kills the node and discards its unsynced data. With a seed other than 0, a random part of it survives."""
+        """Simulates a power cut: kills the node, and discards the data that it has written but not synced.
+
+        With the seed 0, all of that data is lost. Any other seed keeps a random part of it.
+        """
         self._node.cut_power(seed)
 
     def start(self) -> None:
-        """Starts the node if it is down, and waits until it accepts connections or is stopped by a `hold`.
+        """Starts the node if it is down, and waits until it accepts connections.
 
+        The wait also ends if the node is paused during its start-up, at a file system call that was passed to `hold`.
         Raises `ClusterError` if neither happens in time.
         """
         __tracebackhide__ = True
@@ -191,7 +198,8 @@ class NodeControl:
         with self._node.use_trap(trap):
             yield hold
             hold.wait()
-        # After an injected I/O error, the node might exit at any later time. Restarting it now prevents that.
+        # If the test has injected an I/O error, the node might exit because of it at any later time, and disturb the
+        # rest of the test. So the node is restarted now.
         if self._node.process.may_exit:
             self.kill()
         self.start()
@@ -287,5 +295,6 @@ def _build_hold_trap(before: str | None, after: str | None) -> TrapSpec:
         raise UsageError(f"a crash point is a call and a path in the data folder, like 'sync wal/*.wal', not {point!r}")
     require_known_name("kind of call", kind, CALL_KINDS)
     mode = TrapMode.BEFORE if before else TrapMode.AFTER
-    # Recorded calls have `*` in place of numbers, as in `sync wal/*.wal`, so the user's path gets the same form.
+    # Numbers in file names are recorded as `*`: `wal/0007.wal` becomes `wal/*.wal`. The user's path is converted in the
+    # same way, or it would never match.
     return TrapSpec(mode, pattern=f"{kind} {replace_path_counters_with_wildcards(path)}")

@@ -74,11 +74,13 @@ STOP_GRACE_SECONDS = 1.0
 STRAGGLER_GRACE_SECONDS = 0.15
 STOP_POLL_SECONDS = 0.01
 
-# The harness usually notices an event this late, depending on whether it reads event files or polls the nodes.
+# These are the usual delays until the harness notices an event such as an election. The first applies if nodes write
+# their events to files, and the second if the harness has to ask them who leads.
 EVENT_FILE_LATENCY_NS = MILLISECOND
 LEADER_POLL_LATENCY_NS = 200 * MILLISECOND
 
-# The load counts as stopped if no request was sent for this long. This must exceed a client's request timeout.
+# Some faults need to know whether clients are still active. Clients count as stopped if they have sent no request for
+# this long. This must exceed a request's timeout, or clients that wait for a response would seem stopped.
 LOAD_IDLE_AFTER_NS = 2 * SECOND
 
 
@@ -112,7 +114,7 @@ class RealCluster:
         self._timeout_scale = max(1.0, adapter.capabilities.time_scale)
         self._leader_tracker = LeaderTracker(reports)
         self._unexpected_exit_statuses: dict[str, int | None] = {}
-        # These nodes already have an up-to-date command line, so their next start need not ask the adapter for one.
+        # The adapter has already supplied the command line for the next start of these nodes, so it is not asked again.
         self._nodes_with_fresh_command: set[str] = set()
         self._is_update_by_worker: dict[int, bool] = {}
         self._acknowledged_updates = 0
@@ -274,7 +276,8 @@ class RealCluster:
             except AdapterError as error:
                 raise ClusterError(f"the adapter {self.adapter.name} failed: {error}") from error
             if self.backend.disks and node in self.nodes:
-                # Files that the adapter has just created count as synced, so a simulated power cut keeps them.
+                # To build the command line, the adapter may have written files such as a configuration. They are marked
+                # as synced here, so that a simulated power cut does not take them away from the store.
                 self.backend.disks.start_tracking_syncs(node)
         address = self.backend.address_of_host(FIRST_NODE_OCTET + self.node_ids.index(node))
         folder = self.backend.folder / "nodes" / node
@@ -282,7 +285,10 @@ class RealCluster:
         return NodeProgram(node, address, tuple(command), environment, folder, output_file, adapter.image)
 
     def _prepare_node_start(self, name: str) -> None:
-        """Gets a new command line before a node starts, if the adapter's first start differs from a restart."""
+        """Asks the adapter for a node's command line again before a start, if the command line may have changed.
+
+        It may have if the adapter uses one command for a node's first start, and another for its restarts.
+        """
         needs_new_command = self.adapter.capabilities.uses_first_start and name not in self._nodes_with_fresh_command
         if self.backend.starts_nodes and needs_new_command:
             node = self.nodes[name]
@@ -326,17 +332,18 @@ class RealCluster:
         return NodeNotServingError(message)
 
     def enable_automatic_restarts(self) -> None:
-        """Restarts nodes that exit unexpectedly from now on."""
+        """From now on, restarts any node that exits unexpectedly."""
         if self.backend.starts_nodes:
             self._supervisor = NodeSupervisor(self._closed, self._report_serving_again)
 
     # --- Operations and faults ---
 
     def prepare_faults(self, fault_types: Collection[str]) -> None:
-        """Runs the set-up functions of these fault types, just before clients start. Raises `ClusterError`."""
+        """Does the set-up that these fault types need before the first client operation. Raises `ClusterError`."""
         steps = self.nemesis.preparation_steps(fault_types)
         if steps and self._must_poll_for_leader:
-            # Fault set-up needs the nodes' files. An open port does not prove that they exist, but a response does.
+            # The set-up needs the nodes' data files. A node may open its port before it has created them, so this waits
+            # until each node has responded to a request.
             self._leader_tracker.await_responses(self.node_ids, FIRST_RESPONSE_TIMEOUT_SECONDS * self._timeout_scale)
         try:
             for step in steps:
@@ -422,8 +429,8 @@ class RealCluster:
 def await_graceful_stop(runtimes: Collection[NodeRuntime]) -> None:
     """Waits briefly for the nodes to exit after SIGTERM.
 
-    The wait ends soon after a majority has exited. The last node is usually a leader that tries in vain to transfer its
-    leadership.
+    Once a majority has exited, the rest get only a little more time. The last node is usually the leader, which is
+    trying to hand over its leadership. With the other nodes gone, waiting for that would be pointless.
     """
     deadline = time.monotonic() + STOP_GRACE_SECONDS
     while time.monotonic() < deadline:

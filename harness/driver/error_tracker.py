@@ -18,7 +18,8 @@ class ErrorTracker:
     def __init__(self, log: RunLog) -> None:
         self._log = log
         self._detector = PersistentErrorDetector(round(log.plan.time_scale * SECOND))
-        # This maps (read, node) to the exception that the adapter raised, for the reads at the end of the run.
+        # At the end of a run, all keys are read from all nodes. If a bug in the adapter makes such a read fail, this
+        # maps the pair (read, node) to the adapter's exception.
         self._final_read_errors: dict[tuple[Hashable, str], str] = {}
 
     def record_completion(self, op: Op, completion: Completion, now_ns: int) -> None:
@@ -47,9 +48,9 @@ class ErrorTracker:
                 self._final_read_errors.pop((read, attempt.node), None)
 
     def final_read_error(self, read: Hashable, node: str) -> str | None:
-        """Returns the adapter's exception from the last try of this end-of-run read on `node`, or None.
+        """Returns the adapter's exception if its bug made the last try of this read on `node` fail, and else None.
 
-        With ANY_NODE, an error at any node counts.
+        This covers only the reads at the end of a run. If `node` is `ANY_NODE`, an exception on any node is returned.
         """
         for (failed_read, failed_node), error in self._final_read_errors.items():
             if failed_read == read and node in {ANY_NODE, failed_node}:

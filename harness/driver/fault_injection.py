@@ -25,8 +25,9 @@ def run_due_fault_actions(loop: LoopState, now_ns: int) -> None:
             loop.cluster.inject(fault)
         loop.kills_awaiting_leader.clear()
     if loop.fault_timing.must_hold(scheduler, loop.unrecovered_faults, now_ns):
-        # The remaining faults are postponed, counting from when the next fault was due and not from now.
-        # If the loop is running late, a delay that counts from now could be too short to postpone that fault.
+        # The cluster is not ready for another fault, so all remaining faults are shifted to a later time. The shift
+        # includes the time by which the next fault is already overdue. If that fault is 3 s overdue, for example, a
+        # shift of only 1 s would leave it due, and it would start anyway.
         scheduler.suspend_schedule(min(now_ns, scheduler.next_due_ns), now_ns + RETRY_INTERVAL_NS)
         loop.log.faults_delayed = True
     for action in scheduler.pop_due_actions(now_ns):
@@ -43,7 +44,10 @@ def end_or_cancel_remaining_faults(loop: LoopState) -> None:
 
 
 def schedule_extra_fault(loop: LoopState, fault_type: str) -> None:
-    """Adds a fault of this type that starts now. Does nothing if the run would end before the fault is half over."""
+    """Adds an unplanned fault of this type to a run that is being extended, and schedules it to start now.
+
+    Does nothing if less than half of the fault's duration fits into the time that the run has left.
+    """
     log, plan, now_ns = loop.log, loop.plan, loop.elapsed_ns()
     number = sum(fault.family == fault_type for fault in log.schedule) + 1
     policy = get_scheduling_rules(fault_type, plan.faults)
@@ -59,7 +63,8 @@ def _apply_scheduler_action(loop: LoopState, action: SchedulerAction, now_ns: in
         case StartFault():
             _start_fault(loop, action)
         case EndFault():
-            # This kill was postponed because there was no leader. It must be injected now, before it can be ended.
+            # A fault that kills the leader waits while there is no leader, and may still be waiting when its end is
+            # due. Only an injected fault can be healed, so it is injected now.
             if waiting_kill := loop.kills_awaiting_leader.pop(action.fault_id, None):
                 loop.cluster.inject(waiting_kill)
             loop.cluster.heal(action.fault_id)
@@ -82,8 +87,8 @@ def _start_fault(loop: LoopState, action: StartFault) -> None:
 def _must_wait_for_leader(loop: LoopState, fault: Fault) -> bool:
     """Returns whether a fault that kills the leader must be postponed, because there is no leader right now.
 
-    Killing another node instead would force no election. A fault that is triggered by an event is never postponed,
-    because its exact timing is what it tests.
+    The fault is meant to force an election, which killing some other node would not do. Only faults with a fixed start
+    time are postponed. One that starts upon an event is meant to hit that exact moment.
     """
     is_timed_leader_kill = (
         fault.family in NODE_KILLING_TYPES and "leader" in fault.targets and isinstance(fault.at, int)

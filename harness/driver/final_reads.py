@@ -41,8 +41,8 @@ def await_convergence(loop: LoopState) -> None:
     stable_since_ns = loop.cluster.now()
     previous_results: dict[ReadId, set[str]] = {}
     while loop.can_wait_until(min(deadline_ns, stable_since_ns + CONVERGED_AFTER_NS)):
-        # Each round of reads is compared with the previous round by its values, not by which node returned them.
-        # If the responding nodes were compared too, every failover would look like a change of the data.
+        # The reads are repeated until their results stop changing. Only the values are compared, not the nodes that
+        # returned them. Otherwise a change of leader would look like a change of the data.
         results = loop.convergence_results = {}
         _send_to_every_node(loop, reads, deadline_ns)
         if results != previous_results or any(len(values) > 1 for values in results.values()):
@@ -53,7 +53,11 @@ def await_convergence(loop: LoopState) -> None:
 
 
 def drain_queues(loop: LoopState) -> None:
-    """Dequeues until all queues are empty. Retries until the recovery timeout, because redelivery can take time."""
+    """Empties the store's queues at the end of a run, so that the checker can tell whether elements were lost.
+
+    An element that was handed out but not acknowledged may take a while to reappear in its queue. So while elements are
+    missing, this keeps dequeuing until the recovery timeout.
+    """
     deadline_ns = loop.new_recovery_deadline()
     while (remaining := _count_queued_elements(loop)) and loop.can_wait_until(deadline_ns):
         dequeues = [
@@ -80,7 +84,10 @@ def _send_to_every_node(loop: LoopState, ops: list[Op], deadline_ns: int) -> Non
 
 
 def _invoke_next_read(loop: LoopState, pending: list[PendingFinalRead], timeout_factor: int) -> bool:
-    """Removes and invokes the first pending read that has a suitable idle worker. Returns False if there is none."""
+    """Starts the first read in `pending` that some idle client can send, and removes it from the list.
+
+    Returns False if no read can be started now.
+    """
     if not loop.idle_workers:
         return False
     for index, (op, node) in enumerate(pending):
@@ -124,15 +131,17 @@ def run_final_reads(loop: LoopState) -> None:
         # Retrying is pointless if all reads have succeeded, or if only nodes that keep crashing are left.
         if {read.node for read in pending} <= loop.log.crash_looping_nodes(started_at_ns):
             break
-        # The loop waits before it retries. `poll_cluster` would return at the next node event, causing a busy loop.
+        # This waits for a fixed time. `poll_cluster` would return as soon as any node reports an event, so the retries
+        # would follow each other without a pause.
         wait_before_retry(loop, deadline_ns)
     _record_missing_reads(loop, _list_missing_reads(loop, reads))
 
 
 def _list_missing_reads(loop: LoopState, reads: list[Op]) -> list[PendingFinalRead]:
-    """Returns the end-of-run reads that are required for a pass and have not succeeded yet.
+    """Returns the reads that must still succeed, now that all faults have ended, before the run can pass.
 
-    Every key must be read from at least one node, and every node must serve at least one read of each workload.
+    Two things are required. Every key must be read from at least one node. And every node must serve at least one read
+    of each workload, to show that the node works again.
     """
     served_ids = {read_id for read_id, _ in loop.served_final_reads}
     served_workloads = {(read_id.workload, node) for read_id, node in loop.served_final_reads}
@@ -148,8 +157,8 @@ def _list_missing_reads(loop: LoopState, reads: list[Op]) -> list[PendingFinalRe
 def _record_missing_reads(loop: LoopState, missing: list[PendingFinalRead]) -> None:
     loop.log.unread_keys = [op.key for op, node in missing if node == ANY_NODE]
     loop.log.unresponsive_nodes = [(op.workload, node) for op, node in missing if node != ANY_NODE]
-    # The adapter is blamed only if a bug in its code made every one of the missing reads fail.
-    # If any read failed for another reason, such as a timeout, the store is blamed.
+    # Reads that never succeeded are normally blamed on the store. They are blamed on the adapter only if every one of
+    # them failed because of a bug in the adapter's code, and none for another reason such as a timeout.
     adapter_errors = [loop.error_tracker.final_read_error(ReadId.from_op(op), node) for op, node in missing]
     if adapter_errors and all(adapter_errors):
         loop.log.final_adapter_error = adapter_errors[0]

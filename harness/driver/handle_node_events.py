@@ -39,12 +39,14 @@ def handle_node_event(loop: LoopState, event: NodeEvent) -> None:
             _sample_commit_index(loop, event, at_ns)
             return
         case "appended" | "cut" | "vote-granted" | "durable":
-            return  # These events are too frequent for the timeline. The loop receives them only to fire triggers.
+            # These events are too frequent to be written to cluster.jsonl. The loop receives them only because a fault
+            # may be set to start upon one of them.
+            return
     loop.recording.append_line("cluster.jsonl", {"t": at_ns, "node": event.node, "kind": event.kind, **event.fields})
 
 
 def _update_longest_failover(loop: LoopState) -> None:
-    """Measures how long the new leader took to take over, if an active fault has removed the previous leader."""
+    """Updates the longest time that the cluster has needed to replace a leader that a fault took away."""
     log = loop.log
     for fault in log.schedule:
         if fault.id not in loop.unrecovered_faults:

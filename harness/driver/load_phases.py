@@ -36,7 +36,8 @@ from splitbrain.harness.faults.triggers import FaultScheduler
 from splitbrain.harness.util.text import format_count
 from splitbrain.harness.util.units import SECOND
 
-# An extended run gets no more faults if, after a fault, no operation succeeds for this long.
+# A run that has tested too little is extended with extra faults. That stops if the cluster seems stuck, which means
+# that no operation has succeeded for this long since the last fault ended.
 UNRESPONSIVE_AFTER_NS = 2 * SECOND
 PROGRESS_UPDATES_PER_SECOND = 4
 OPS_PER_PROGRESS_UPDATE = 1_000
@@ -59,9 +60,10 @@ def run_load(loop: LoopState, until_ns: int) -> None:
 
 
 def run_baseline(loop: LoopState) -> None:
-    """Runs clients without any faults, until enough operations of each kind have succeeded.
+    """Runs the fault-free first phase of a run, which shows that the store works at all.
 
-    If that takes longer than planned, all faults and the end of the run are postponed by the same time.
+    The phase lasts until enough operations of each kind have succeeded. If that takes longer than planned, all faults
+    and the end of the run are postponed by the same time.
     """
     log = loop.log
     if loop.latest_end_ns == loop.end_ns:
@@ -81,10 +83,10 @@ def run_baseline(loop: LoopState) -> None:
 
 
 def run_load_until_fault_finishes(loop: LoopState) -> None:
-    """Keeps the clients running past the planned end of the run, until a multi-step fault has finished.
+    """Keeps the clients running past the planned end of the run, while a fault with several steps is unfinished.
 
-    An example is a sequence of crashes. Each step waits for acknowledged writes, so the fault cannot finish without
-    clients.
+    Such a fault needs clients. For example, a sequence of crashes waits for some writes to be acknowledged before each
+    next crash.
     """
     deadline_ns = loop.end_ns + loop.recovery_timeout_ns
     while (
@@ -105,7 +107,8 @@ def extend_run_until_pass_criteria_met(loop: LoopState) -> None:
     if not _can_extend_run(loop):
         return
     if log.faults_delayed:
-        # Postponed faults that never started are cancelled, so that the check below sees that they did not happen.
+        # Faults that were postponed may still be waiting. They are cancelled first, so that they count as missing when
+        # the next line works out whether the run has tested enough.
         end_or_cancel_remaining_faults(loop)
     unmet = find_criteria_needing_longer_run(log)
     if not unmet:
@@ -114,7 +117,8 @@ def extend_run_until_pass_criteria_met(loop: LoopState) -> None:
     _announce_extension(loop, unmet)
     end_or_cancel_remaining_faults(loop)
     loop.end_ns = loop.latest_end_ns
-    # Evaluating the pass criteria scans the whole history, so it is done less often in a long run.
+    # Checking whether the run has tested enough by now means scanning its whole history. So the longer the run, the
+    # less often that is checked.
     check_interval_ns = max(RETRY_INTERVAL_NS, loop.plan.end_ns // 100)
     while unmet or loop.fault_scheduler.active_faults:
         if loop.elapsed_ns() >= loop.latest_end_ns or loop.should_stop_load():
@@ -133,7 +137,8 @@ def extend_run_until_pass_criteria_met(loop: LoopState) -> None:
 def _can_extend_run(loop: LoopState) -> bool:
     """Returns whether the run may last longer than planned.
 
-    If the cluster is unresponsive, the run is not extended: the extra time could hide a liveness violation.
+    It may not if the cluster has not served any operation since the last fault. The cluster must recover within a time
+    limit, and a longer run would give it extra time, which could hide a liveness violation.
     """
     if loop.end_ns >= loop.latest_end_ns or loop.should_stop_load():
         return False
@@ -154,8 +159,8 @@ def _announce_extension(loop: LoopState, unmet: Collection[PassCriterion]) -> No
 def update_progress_line(loop: LoopState, now_ns: int) -> None:
     """Updates the progress line four times per second, and also after every 1,000 operations.
 
-    The seconds are those of the cluster's clock. One simulated second can take minutes of real time, so the line would
-    freeze without the updates by operation count.
+    In a simulation, these are simulated seconds, each of which can take minutes of real time. Counting operations too
+    keeps the line moving in that case.
     """
     operation_count = len(loop.log.completions)
     tick = now_ns * PROGRESS_UPDATES_PER_SECOND // SECOND + operation_count // OPS_PER_PROGRESS_UPDATE

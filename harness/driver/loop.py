@@ -67,10 +67,10 @@ def create_run_loop_state(
         load = _create_generated_load(plan, cluster.timing, timeouts)
     else:
         load = ScriptedLoad(operations, timeouts)
-    # A run that has tested too little to pass may be extended to twice its length. Three kinds of runs may not.
-    # A replay is not extended, because it ends with its recorded operations.
-    # A run with no fault-free warm-up is not extended, because it is one of thousands of short runs in a search.
-    # A scenario that was saved from an extended run is not extended a second time.
+    # A run that has tested too little to pass may be extended to twice its length, with three exceptions.
+    # A replay must end when its recorded operations do.
+    # A run that starts its faults at once is one of thousands of short runs in a search for bugs, and must stay short.
+    # A run that repeats an extended run already has the extended length.
     may_extend = not is_replay and log.baseline_end_ns > 0 and not log.planned_faults_end_ns
     latest_end_ns = plan.end_ns * 2 if may_extend else plan.end_ns
     return LoopState(
@@ -102,12 +102,14 @@ def _create_generated_load(plan: Plan, timing: ClusterTiming, timeouts: TimeoutS
     has_reads = any(is_read(f, ()) for name in plan.workloads for f in WORKLOADS[name].kinds)
     read_only_clients = range(0)
     if timing.has_read_only_clients and has_reads and plan.concurrency >= 2 * plan.nodes:
-        # The last `plan.nodes` clients only read. Clients are assigned round-robin, so each node gets one of them.
+        # The last few clients only read, one for each node. Clients are assigned to nodes round-robin, so any
+        # `plan.nodes` consecutive clients belong to different nodes.
         read_only_clients = range(plan.concurrency - plan.nodes, plan.concurrency)
     load = GeneratedLoad(mix, timeouts, plan.rate, plan.seed, plan.concurrency, read_only_clients)
     if not plan.side:
         return load
-    # To compare the speed of two builds, their clusters take turns under maximum load before the first fault.
+    # This is one of two simultaneous runs that compare the speed of two builds of the store. Before the first fault,
+    # the two runs take turns at sending operations as fast as they can, so that they do not compete for the CPU.
     closed_loop_load = GeneratedLoad(mix, timeouts, 0, plan.seed, plan.concurrency)
     return AlternatingLoad(
         closed_loop_load,

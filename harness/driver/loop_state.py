@@ -25,7 +25,8 @@ RETRY_INTERVAL_NS = 100 * MILLISECOND
 CRASH_LOOP_WINDOW_NS = 10 * SECOND
 RECOVERY_PROBE_KEY = "healed"  # The loop updates this key to test that a healed cluster commits. No workload uses it.
 FINAL_ATTEMPT_TIMEOUT_MS = 1000
-FINAL_TIMEOUT_FACTOR = 4  # Operations on the healed cluster may take this many times the usual timeout.
+# The reads and writes that test the cluster after all faults have ended get this multiple of the usual timeout.
+FINAL_TIMEOUT_FACTOR = 4
 
 
 class ReadId(NamedTuple):
@@ -37,7 +38,8 @@ class ReadId(NamedTuple):
 
     @classmethod
     def from_op(cls, op: Op) -> ReadId:
-        # A transaction consists of [function, key, value] steps. The id omits each value, which is the read's result.
+        # A transaction is a list of [function, key, value] steps. In a read, the value is the result, which can differ
+        # each time. So only the function and the key go into the id.
         argument = [step[:2] for step in op.value] if op.f == "txn" else op.value
         return cls(op.workload, op.key, str(argument))
 
@@ -61,7 +63,8 @@ class LoopState:
     fault_timing: FaultTiming
 
     # The following fields are optional. The code that creates the loop may set them before the run starts.
-    before_load: Callable[[], object] = lambda: None  # The run starts when this callback returns.
+    # The loop calls this just before it starts the run's clock. It can do set-up work, or wait for another run.
+    before_load: Callable[[], object] = lambda: None
     has_found_violation: Callable[[], bool] = lambda: False  # The load stops early once this callback returns True.
     introspection: Introspection | None = None
     read_replica: ReadReplica | None = None
@@ -72,17 +75,20 @@ class LoopState:
     # These faults (by id) should kill the leader. They are postponed until there is one.
     kills_awaiting_leader: dict[str, Fault] = field(default_factory=dict)
     leader_by_term: dict[int, str] = field(default_factory=dict)
-    baseline_read_nodes: set[str] = field(default_factory=set)  # These nodes served reads before the first fault.
+    # These nodes served reads before the first fault. If that is all of them, the store lets followers serve reads.
+    baseline_read_nodes: set[str] = field(default_factory=set)
     # This maps (workload, key) of each queue to the elements that were enqueued and not dequeued yet.
     queued_elements: dict[tuple[str, str], set[Any]] = field(default_factory=dict)
-    # This maps each read to its distinct results across nodes. It is used only while waiting for convergence.
+    # After the faults, an eventually consistent store is read repeatedly until all nodes agree. During that time, this
+    # maps each read to the set of values that the nodes have returned for it. At other times it is None.
     convergence_results: dict[ReadId, set[str]] | None = None
 
-    # This becomes True after all faults have ended, for the operations that test recovery.
+    # This is True in the last part of the run, when all faults have ended and the loop tests whether the store
+    # recovers.
     is_final_phase: bool = False
     # These nodes may still be affected by a fault, because the harness could not confirm that the fault ended.
     unhealed_nodes: frozenset[str] = frozenset()
-    # Each (read, node) pair means that the node has served that read after all faults had ended.
+    # After all faults have ended, the loop reads every key from every node. These (read, node) pairs have succeeded.
     served_final_reads: set[tuple[ReadId, str]] = field(default_factory=set)
     has_committed_probe: bool = False  # This becomes True once a test write succeeds after all faults have ended.
 
@@ -101,11 +107,11 @@ class LoopState:
         return round(self.plan.recovery_seconds * self.log.time_scale * SECOND)
 
     def new_recovery_deadline(self) -> int:
-        """Returns the time on the cluster's clock at which a recovery step that starts now has timed out."""
+        """Returns the deadline, on the cluster's clock, for a step of recovery that starts now, such as an election."""
         return self.cluster.now() + self.recovery_timeout_ns
 
     def can_wait_until(self, deadline_ns: int) -> bool:
-        """Returns whether a deadline on the cluster's clock is still ahead, and no node has failed."""
+        """Returns whether to keep waiting: the deadline, on the cluster's clock, is ahead, and no node has failed."""
         return self.cluster.now() < deadline_ns and not self.log.has_node_failure
 
     def should_stop_load(self) -> bool:

@@ -80,7 +80,8 @@ class FolderRecording:
 
     def __init__(self, folder: RunFolder) -> None:
         self._folder = folder
-        # Events are written without validation. The history is validated when it is analyzed after the run.
+        # Events are not checked for validity as they are written here. That happens once, in the analysis after the
+        # run.
         self._history_file = (folder.path / "history.jsonl").open("ab")
         self._encoder = msgspec.json.Encoder(enc_hook=str)
         self._event_count = 0
@@ -98,7 +99,10 @@ class FolderRecording:
 
 
 class MemoryRecording:
-    """Records a run in memory instead of in files. For speed, it requests no node events from the cluster."""
+    """Records a run in memory instead of in files.
+
+    To save time, it does not record what the nodes report about themselves, such as elections.
+    """
 
     event_kinds: frozenset[str] = frozenset()
 

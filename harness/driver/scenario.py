@@ -51,12 +51,13 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     black_box: bool = msgspec.field(default=False, name="by_lines")
     failure: Failure | None = None  # `failure` is the failure that this scenario is known to produce.
     # `recurrence` says how reliably the scenario fails: (3, 5) means that 3 of 5 reruns failed.
-    # `recurrence` counts only reruns after the scenario was chosen, because the earlier runs would bias it.
+    # The scenario was picked from several candidates because it failed, which may have been luck. So the runs that led
+    # to picking it are not counted, or the rate would look too high.
     recurrence: tuple[int, int] = msgspec.field(default=(0, 0), name="recurs")
     # `summary` explains the failure to a human reader, line by line.
     summary: tuple[str, ...] = msgspec.field(default=(), name="story")
-    # If the run was extended, `periods` records when its phases ended, so that a replay uses the same times.
-    # The three times are the end of the fault-free phase, the actual end of the faults, and their planned end.
+    # A run that has tested too little is extended, which moves its phases. `periods` then lets a replay use the same
+    # times. It holds the time at which faults began, at which they really ended, and at which they were planned to end.
     periods: tuple[int, int, int] = (0, 0, 0)
 
 
@@ -96,7 +97,8 @@ def _generate_chaos_with_environment(plan: Plan) -> Scenario:
     allowed_faults = [fault for fault in chaos.faults if fault.family not in excluded_types]
     conditions = chaos.conditions
     if MEMBERS.name in excluded_types:
-        # Membership changes are excluded, so all nodes must be members from the start (`founders=0` means all).
+        # The generated scenario may start with only some nodes as members, and add the others later. Without membership
+        # changes, those would never join. `founders=0` makes all nodes members from the start.
         conditions = msgspec.structs.replace(conditions, founders=0)
     faults = remove_dangling_references(allowed_faults, plan.faults_end_ns)
     return Scenario(plan, conditions, faults, strategy=chaos.strategy)
@@ -105,7 +107,8 @@ def _generate_chaos_with_environment(plan: Plan) -> Scenario:
 def default_simulator_parameters(plan: Plan) -> Conditions:
     """Returns the default parameters of the simulated network, disks, clocks and nodes.
 
-    Some faults need other values to have any effect. For example, snapshot faults get a short Raft log.
+    They are adjusted to the planned faults where necessary. For example, faults that target snapshots get a low limit
+    on the length of the Raft log, so that the nodes take snapshots at all.
     """
     fault_types = set() if CHAOS in plan.faults else {parse_fault_type_from_name(name) for name in plan.faults}
     limits = msgspec.convert(SHORT_LOG_LIMITS, Limits) if SNAPSHOT.name in fault_types else Limits()
@@ -115,7 +118,8 @@ def default_simulator_parameters(plan: Plan) -> Conditions:
 def build_replay_scenario(scenario: Scenario, log: RunLog, failure: Failure | None) -> Scenario:
     """Returns a scenario that replays a finished run: the same operations, and the failure to expect.
 
-    If the run was extended, the scenario has the run's actual length and all of its faults.
+    A run may have lasted longer than planned, and got extra faults in that time. The scenario describes what actually
+    happened, and not the plan.
     """
     operations = scenario.operations
     if operations is None:

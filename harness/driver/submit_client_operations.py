@@ -23,7 +23,9 @@ SESSION_LOST_ERROR = ("session-lost", "the client had to reconnect before it got
 def invoke_operation(loop: LoopState, invocation: Invocation, preferred_node: str = ANY_NODE) -> None:
     """Assigns an operation to a worker, records its invocation, and submits it to the cluster."""
     if invocation.op.process not in {ASKED_BY_ANYBODY, loop.workers[invocation.worker].process}:
-        return  # As in Jepsen, a process sends nothing after an `info` result, so its remaining operations are skipped.
+        # A replayed operation names the Jepsen process that must send it. If that process has had an `info` result in
+        # this run, it has ended and may send nothing more. So the operation is skipped.
+        return
     if invocation.worker < 0:
         worker = loop.workers[loop.idle_workers.pop(0)]
     else:
@@ -33,8 +35,8 @@ def invoke_operation(loop: LoopState, invocation: Invocation, preferred_node: st
     details: dict[str, Any] = {"patience": [invocation.deadline_ms, invocation.attempt_ms]}
     if loop.is_final_phase and _is_known_to_be_healed(loop, preferred_node):
         details["final"] = True
-    # The invocation is recorded before the request is sent, so the operation's recorded duration is never too short.
-    # If the recorded duration were too short, the checker could report a violation in a correct store.
+    # The start time is recorded before the request is sent. If it were recorded afterwards, the operation might take
+    # effect before its recorded start, and the checker could report a violation in a correct store.
     _append_history_event(loop, worker, op, loop.elapsed_ns(), details)
     deadline_ns, attempt_timeout_ns = invocation.deadline_ms * MILLISECOND, invocation.attempt_ms * MILLISECOND
     loop.cluster.submit(build_request(worker, preferred_node, deadline_ns, attempt_timeout_ns))
@@ -74,7 +76,8 @@ def handle_completion(loop: LoopState, completion: Completion) -> None:
     details = _completion_details(completion, error)
     session_lost = _has_lost_session(loop, invoked, completion)
     if session_lost and completed.type == "ok" and is_read(invoked.f, invoked.value):
-        # The client reconnected during this read. The read is discarded, because session guarantees do not cover it.
+        # Guarantees such as read-your-writes hold only within one connection, and the client reconnected during this
+        # read. Its result may rightly be stale, so it is recorded as `fail`, which the checker ignores.
         details["error"] = list(SESSION_LOST_ERROR)
         _append_history_event(loop, worker, msgspec.structs.replace(invoked, type="fail"), at_ns, details)
     else:
@@ -158,11 +161,13 @@ def _track_final_operation(loop: LoopState, invoked: Op, completed: Op, completi
 
 
 def _nodes_that_served_read(loop: LoopState, completion: Completion) -> list[str]:
-    """Returns the node that served a read, and the nodes that redirected the client on the way.
+    """Returns the nodes that a successful read has shown to be working.
 
-    In some stores only the leader serves reads, and followers respond "unavailable". Such a response counts as a
-    redirect too. It does not if all nodes served reads before the first fault, because then the store is not of that
-    kind.
+    These are the node that served the read, and any nodes that redirected the client on the way.
+
+    In some stores only the leader serves reads, and a healthy follower responds "unavailable" instead of redirecting.
+    Such a follower is included too. The exception is a store in which all nodes served reads before the first fault,
+    because there "unavailable" is not what a healthy node says.
     """
     unavailable_means_redirect = len(loop.baseline_read_nodes) < len(loop.plan.node_ids)
     redirecting_nodes = [

@@ -29,7 +29,7 @@ class Worker:
         self._operation_count = 0
 
     def begin_operation(self, op: Op) -> Op:
-        """Marks `op` as this worker's operation in flight, and returns it with the worker's process number."""
+        """Records that this worker is now running `op`. Returns a copy of `op` with the worker's Jepsen process id."""
         assert self.open_op is None, "a worker has one operation at a time"
         self._operation_count += 1
         self.op_id = f"c{self.number}-{self._operation_count}"
@@ -37,7 +37,11 @@ class Worker:
         return self.open_op
 
     def end_operation(self, completed: Op, *, session_lost: bool = False) -> None:
-        """Marks the worker as idle. After an `info` result or a lost session, it gets a new Jepsen process id."""
+        """Marks the worker as idle, and gives it a new Jepsen process id if its old process cannot continue.
+
+        That is the case after an `info` result, because the operation may still be running. It is also the case after a
+        lost session, because guarantees such as read-your-writes do not carry over to the next session.
+        """
         self.open_op = None
         if completed.type == "info" or session_lost:
             self.process += self._concurrency
@@ -94,7 +98,10 @@ def classify_completion(op: Op, completion: Completion) -> tuple[Op, list[Any] |
 
 
 def _discard_malformed_response(op: Op, attempt: OperationAttempt) -> OperationAttempt:
-    """Replaces an attempt whose response lacks a required value with an attempt that has the error `unreadable`."""
+    """Treats a response that lacks a required value, such as the result of a read, as if it had never arrived.
+
+    Returns an attempt with the error `unreadable` in that case, and otherwise `attempt` itself.
+    """
     if attempt.succeeded and op.f in WORKLOADS[op.workload].answers:
         required_key = "value"
     elif attempt.error == "cas-mismatch":
@@ -122,7 +129,10 @@ def _certainly_had_no_effect(attempt: OperationAttempt) -> bool:
 
 
 def _error_detail(code: str, attempt: OperationAttempt) -> Any:
-    """Returns a message that describes the error. For a failed compare-and-set, returns the actual value instead."""
+    """Returns the detail that the history stores next to an error code.
+
+    This is usually a message. For a failed compare-and-set, it is the value that the key really held.
+    """
     if code == "cas-mismatch":
         return attempt.body["actual"]
     if not attempt.has_response:

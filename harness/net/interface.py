@@ -86,9 +86,10 @@ class LossyNetwork(Network, Protocol):
     """Extends `Network` with the loss of responses, so that operations take effect without their clients knowing."""
 
     def drop_responses(self, pairs: Collection[AddressPair], allowed_packets: int) -> None:
-        """Drops TCP data between these address pairs, after letting a total of `allowed_packets` packets through.
+        """Starts to drop the TCP data between these address pairs, so that clients get no responses.
 
-        Connections still open and close as usual. Only one call can be active at a time.
+        The first `allowed_packets` data packets, counted over all pairs together, still pass. Connections still open
+        and close as usual. `stop_dropping_responses` must be called before this method is called again.
         """
         ...
 

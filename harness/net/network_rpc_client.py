@@ -19,7 +19,8 @@ class RemoteNetwork:
     def _call_with_pairs(
         self, method: str, pairs: Collection[AddressPair], *arguments: Any, extra_seconds: float = 0.0
     ) -> Any:
-        # Address pairs are sent as dict keys, because msgspec decodes tuples as lists unless they are keys.
+        # The receiver needs each pair as a tuple, but msgspec decodes a tuple as a list unless it is a dict key. So the
+        # pairs are sent as the keys of a dict.
         return self.rpc.call_method(method, dict.fromkeys(pairs), *arguments, extra_seconds=extra_seconds)
 
     def install_partition(self, pairs: Collection[AddressPair]) -> None:

@@ -25,10 +25,10 @@ class PartitionTracker:
     ) -> None:
         """Probes which address pairs can reach each other before any partition is installed.
 
-        Both address mappings are keyed by node name, and the nodes listen at `port`.
+        Later, a failed probe serves as proof that a partition works. That proves nothing for a pair that was never
+        reachable, and such pairs exist: a firewall on this machine may stop nodes from contacting clients.
 
-        Only a pair that is reachable now can later prove that a partition took effect. Not all pairs are: a firewall
-        on this machine may stop nodes from contacting clients, which they never need to do.
+        Both address mappings are keyed by node name, and the nodes listen at `port`.
         """
         self.node_addresses = node_addresses
         self.client_addresses = client_addresses
@@ -45,10 +45,10 @@ class PartitionTracker:
         self.probeable_pairs = frozenset(reachable_pairs)
 
     def edges_to_address_pairs(self, edges: Iterable[Edge], *, clients_only: bool = False) -> list[AddressPair]:
-        """Returns the address pairs to block in order to cut the given directed edges between nodes.
+        """Returns the (source, target) IP addresses to block in order to cut the given one-way links between nodes.
 
-        Clients are on their node's side of the partition, and can always reach that node. With `clients_only`, only the
-        clients are cut off, and the nodes still reach each other.
+        Each node has its own clients, which stay on its side of a partition. So cutting n1 -> n2 also blocks traffic
+        from n1's clients to n2, and from n1 to n2's clients. With `clients_only`, only that client traffic is blocked.
         """
         pairs = []
         for source, target in edges:

@@ -8,9 +8,10 @@ SAMPLED_MESSAGES = 12
 
 
 class ConnectionPicker:
-    """Samples the first messages on a link, and picks the connection that carried the largest one.
+    """Guesses which of the TCP connections between two nodes replicates data, so that a fault can delay just it.
 
-    That connection most likely replicates data, while the others carry heartbeats.
+    It looks at the first few messages, and picks the connection that carried the largest. The other connections most
+    likely carry only heartbeats, which are small.
     """
 
     def __init__(self) -> None:

@@ -39,7 +39,8 @@ class LedgerRecord(msgspec.Struct):
     """Holds the content of a run's ledger file, which lists the run's processes for a clean-up after a crash."""
 
     run: str
-    # Machines and containers may share a home folder, but process ids are valid in only one PID namespace.
+    # The pids in this record are valid only in this PID namespace. Another machine or container may see the file
+    # through a shared home folder, and must not kill its own processes with the same pids.
     pid_namespace: str = msgspec.field(name="machine")
     owner: RecordedProcess
     children: list[RecordedProcess] = []
@@ -65,7 +66,8 @@ def pid_namespace_id() -> str:
 
 
 def _namespace_temp_folder_prefix() -> str:
-    # Containers may share the temporary directory but not their process ids, so the prefix names the PID namespace.
+    # A temporary folder is deleted once the pid in its name no longer exists. Containers may share /tmp without seeing
+    # each other's pids, so the name also says which PID namespace the pid belongs to.
     namespace_hash = hashlib.sha256(pid_namespace_id().encode()).hexdigest()[:8]
     return f"{TEMP_FOLDER_PREFIX}{namespace_hash}-"
 
@@ -144,7 +146,8 @@ def kill_orphaned_processes() -> tuple[list[str], list[str]]:
         try:
             record = msgspec.json.decode(path.read_bytes(), type=LedgerRecord)
         except FileNotFoundError:
-            continue  # The run has just ended and deleted its list of processes.
+            # The file was listed a moment ago, but its run has since ended normally and deleted it.
+            continue
         except msgspec.DecodeError:
             path.unlink(missing_ok=True)
             continue

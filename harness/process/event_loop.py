@@ -71,7 +71,7 @@ class EventLoop:
         return mask
 
     def call_later(self, delay_seconds: float, callback: Callback) -> Timer:
-        """Runs `callback` once, and never before the delay has passed."""
+        """Schedules `callback` to run once after the delay. It may run late, but never early."""
         timer = Timer(callback)
         heapq.heappush(self._timers, (time.monotonic() + delay_seconds, next(self._timer_ids), timer))
         return timer

@@ -39,7 +39,8 @@ CLOCK_CODE = bytes.fromhex(
 SKEWS_OFFSET = 256
 REPLACEMENT_OFFSETS = {"__vdso_clock_gettime": 0, "__vdso_gettimeofday": 0x82, "__vdso_time": 0xC5}
 SYSCALL_INSTRUCTION = b"\x0f\x05"
-# This offset in `CLOCK_CODE` is just after the system call that reads the real time, before the skew is applied.
+# The injected clock code reads the real time with a system call, and then converts it to the fake time. This is the
+# offset of the instruction between those two steps.
 AFTER_SYSCALL_OFFSET = CLOCK_CODE.index(SYSCALL_INSTRUCTION) + len(SYSCALL_INSTRUCTION)
 
 CODE_ALIGNMENT_BYTES = 64
@@ -184,9 +185,10 @@ class ProcessClocks:
         nanoseconds until the real time catches up. Call the method again after that time. A result of 0 means that the
         reset is complete.
         """
-        # A clock that is behind makes timed waits return at once, so some thread is always reading the clock.
-        # To let the reset happen anyway, a thread that has just read the real time is not counted as a clock reader.
-        # That is safe only if the fake clock was never ahead. Otherwise the thread would see time go backwards.
+        # The skew is normally changed only while no thread is in the middle of reading the clock. But if the fake clock
+        # is behind, timed waits return at once, so some thread may be reading it nearly all the time.
+        # So a thread is tolerated if it has fetched the real time and not yet applied the skew. That is safe only if
+        # the fake clock was never ahead. Otherwise the thread would see time go backwards.
         allowed_address = None
         if self.read_skew(CLOCK_MONOTONIC).is_never_ahead:
             allowed_address = self._code_address + AFTER_SYSCALL_OFFSET

@@ -21,9 +21,10 @@ MAX_REPLY_BYTES = 4096
 
 
 class ForkServer:
-    """Starts a fork server and sends calls to it. Methods may be called from any thread.
+    """Starts a fork server, the process from which daemons are forked, and sends calls to it.
 
-    This class must not start a thread, because the checker forks its workers only while the harness has a single one.
+    Methods may be called from any thread, but this class must not start one. The linearizability checker forks its
+    workers from the harness, and does that only while the harness has a single thread.
     """
 
     def __init__(self, error_log: IO[bytes]) -> None:
@@ -47,7 +48,8 @@ class ForkServer:
                 socket.send_fds(self._socket, [msgspec.msgpack.encode(RpcCall(1, method, [argument]))], fds)
                 reply = msgspec.msgpack.decode(self._socket.recv(MAX_REPLY_BYTES), type=RpcReply)
             except BaseException as error:
-                # If the server kept running, its late reply would be mistaken for the reply to the next call.
+                # The call was cut short, so the server is killed. Otherwise its reply might still arrive, and be
+                # mistaken for the reply to the next call.
                 self.close()
                 if isinstance(error, OSError | msgspec.DecodeError):
                     raise HostError(f"the fork server does not respond; see {self._log_path}") from error
@@ -64,7 +66,10 @@ class ForkServer:
 
 
 class SharedForkServer:
-    """Starts a fork server when it is first needed, and stops it when its last user is done."""
+    """Shares one fork server, the process from which daemons are forked, among all clusters of this process.
+
+    The server starts when it is first needed, and stops when its last user is done.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -85,10 +90,11 @@ class SharedForkServer:
                     self._stop_server()
 
     def fork_daemon(self, module: str, control_fd: int, error_log: IO[bytes]) -> tuple[int, Callable[[], int | None]]:
-        """Runs a module's `main` in a new process, with a control socket as its standard input. Raises `HostError`.
+        """Runs a module's `main` in a new process, with `control_fd` as its standard input. Raises `HostError`.
 
-        Returns the process id and a function that returns the exit status. That function must be called once the
-        control socket has reached its end. It returns None if the fork server has died, too.
+        Returns the process id, and a function that fetches the daemon's exit status from the fork server. The caller
+        must call that function after it has read EOF from the daemon, because the fork server is kept running until
+        then. The function returns None if the fork server has died.
         """
         with ExitStack() as stack:
             stack.enter_context(self.keep_alive())
@@ -104,7 +110,10 @@ class SharedForkServer:
         return pid, await_exit
 
     def _ensure_server_running(self, error_log: IO[bytes]) -> ForkServer:
-        """Returns the fork server, and starts one if none is running. Daemons survive the death of their server."""
+        """Returns the fork server, and starts one if none is running.
+
+        Replacing a dead server is harmless, because the daemons that it forked keep running without it.
+        """
         with self._lock:
             if self._server is None or self._server.process.poll() is not None:
                 self._stop_server()

@@ -20,7 +20,8 @@ import ctypes
 import os
 import sys
 
-# This script must start fast, so it imports `_collections_abc`, which `os` has loaded already.
+# This script must start fast. Importing `collections.abc` would take time, while its private twin `_collections_abc`
+# has already been loaded by `os`.
 from _collections_abc import Callable, Sequence
 
 # These options of prctl(2) are from linux/prctl.h.
@@ -58,7 +59,10 @@ def become_subreaper() -> None:
 
 
 def exec_with_original_env_vars(command: Sequence[str]) -> None:
-    """Executes a command without the environment variables that Python has added since its start. Raises `OSError`."""
+    """Executes a command with the environment that this process was started with. Raises `OSError`.
+
+    `os.environ` would not do, because Python may add variables to it during start-up.
+    """
     with open("/proc/self/environ", "rb") as file:
         assignments = [entry.partition(b"=") for entry in file.read().split(b"\0") if entry]
     environment = {name: value for name, _, value in assignments}
@@ -110,7 +114,7 @@ def pid_in_current_namespace(pid_or_self: str) -> int:
 
 
 def forward_signal_to_descendants(signal_number: int, _frame: object) -> None:
-    """Forwards a signal once. This process ignores the signal from then on, and waits for its descendants to exit."""
+    """Passes a signal on to all descendants. Repeats of the signal are ignored, so that they get it only once."""
     signal.signal(signal_number, signal.SIG_IGN)
     for descendant in list_descendants():
         with Suppress(OSError):
@@ -118,7 +122,10 @@ def forward_signal_to_descendants(signal_number: int, _frame: object) -> None:
 
 
 def stop_waiting_for_children(_signal_number: int, _frame: object) -> None:
-    """Handles SIGHUP by raising `ChildProcessError`, so that `os.wait` ends as if no child were left."""
+    """Handles SIGHUP, with which the harness tells this process to stop waiting for a node's leftover processes.
+
+    It raises `ChildProcessError`, which is what `os.wait` raises when no child is left.
+    """
     raise ChildProcessError
 
 
@@ -170,7 +177,8 @@ def exit_with_node_status(exit_status: int) -> None:
     with Suppress(OSError):
         signal.signal(signal_number, signal.SIG_DFL)
     os.kill(os.getpid(), signal_number)
-    # PID 1 of a container survives its own signal. It then exits with 128 + the signal's number, as shells do.
+    # This line is reached only as PID 1 of a container, which the kernel protects from its own signals. The exit status
+    # 128 + N is the shell's convention for death by signal N.
     os._exit(128 + signal_number)
 
 
@@ -181,7 +189,8 @@ def main(command: Sequence[str], exec_command: ExecFunction = exec_with_original
     program_pid = os.fork()
     if not program_pid:
         exec_node_program(command, init_pid, exec_command)
-    # This wrapper's command line contains the store's command. It is erased, so that pgrep finds only the store.
+    # The command line of this process includes the store's command, so a search such as `pgrep -f STORE` would find
+    # this process too. It is erased to prevent that.
     set_process_title("")
     exit_status = await_node_exit(program_pid)
     kill_remaining_children()

@@ -111,9 +111,9 @@ class DaemonProcess:
     """
 
     def __init__(self, name: str, module: str, error_log: IO[bytes], on_error: Callable[[BaseException], None]) -> None:
-        """Starts the `main` function of `module` as a daemon. Error messages call the daemon `name`.
+        """Starts a daemon that runs the `main` function of `module`. `name` identifies it in error messages.
 
-        `on_error` is called if the daemon exits before `close`, or reports an error that belongs to no call.
+        `on_error` is called if the daemon exits before `close`, or reports an error that is not the reply to a call.
         """
         self._name = name
         self._log_path = error_log.name

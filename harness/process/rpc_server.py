@@ -52,7 +52,8 @@ class RpcReply(msgspec.Struct):
     call_id: int
     result: Any = None
     error: str | None = None
-    # A reply can carry a process id as its result. The kernel translates the id into the client's PID namespace.
+    # A result that is a process id goes here. It is sent as SCM_CREDENTIALS, so that the kernel translates it from the
+    # daemon's PID namespace into that of the harness.
     result_pid: int | None = None
 
 
@@ -162,7 +163,8 @@ class ReapingRpcServer(RpcServer):
         wakeup_reader, wakeup_writer = socket.socketpair()
         wakeup_reader.setblocking(False)
         wakeup_writer.setblocking(False)
-        # Python writes to the wakeup file descriptor only for signals that have a handler.
+        # SIGCHLD must wake up the event loop through the socket below. Python writes to that socket only for signals
+        # that have a handler, so a handler that does nothing is installed.
         signal.signal(signal.SIGCHLD, lambda *_: None)
         signal.set_wakeup_fd(wakeup_writer.detach())
         self.loop.set_reader(wakeup_reader.fileno(), lambda: self._reap_children(wakeup_reader))

@@ -37,7 +37,10 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def find_in_process_entry_point(command: Sequence[bytes]) -> MainFunction | None:
-    """Returns a function that a forked child can call instead of executing the command, or None if there is none."""
+    """If the command runs one of Splitbrain's own Python programs, returns a function that does the same work.
+
+    Calling that function in a forked child is faster than starting a new Python. Returns None for other commands.
+    """
     match [os.fsdecode(argument) for argument in command]:
         case [sys.executable, "-P", "-m", client_process_main.__name__]:
             return partial(run_module_main, client_process_main)
@@ -98,7 +101,7 @@ def start_forked_child(main: MainFunction, stdio_fds: Sequence[int], prepare: Ca
                     error_writer.write(format_os_error(error).encode(errors="replace"))
                     os._exit(node_init_process.EXIT_NOT_STARTED)
                 _run_main_and_exit(main)
-        # This read blocks until the child has closed the files that it inherited.
+        # The child writes to this pipe only if its set-up fails, and otherwise closes it. This read waits for either.
         if error_message := error_reader.read():
             raise HostError(f"{sys.executable} cannot be started: {error_message.decode()}")
     return pid

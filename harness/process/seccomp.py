@@ -80,7 +80,8 @@ SYNC_SYSCALLS: dict[str, FlagCondition | None] = {
 }
 # These system calls create, rename, delete or resize files. A fault can crash a node at any of them.
 # write(2) is left out: the filter cannot tell files from sockets, so intercepting writes would be slow.
-# open and openat also match O_DSYNC, because these entries replace those of `SYNC_SYSCALLS` when both are used.
+# `SYNC_SYSCALLS` also has entries for open and openat, to catch O_DSYNC. When the two dicts are merged, the entries
+# here overwrite those, so they must include O_DSYNC too.
 FILE_CHANGE_SYSCALLS: dict[str, FlagCondition | None] = {
     **dict.fromkeys(("creat", "mkdir", "mkdirat", "link", "linkat", "rename", "renameat", "renameat2")),
     **dict.fromkeys(("unlink", "unlinkat", "rmdir", "truncate", "ftruncate", "fallocate")),
@@ -141,9 +142,10 @@ def serialize_seccomp_filter(syscalls: InterceptedSyscalls) -> bytes:
 
 
 def intercept_syscalls(syscalls: InterceptedSyscalls) -> int:
-    """Installs a filter in this process and its future descendants, and returns the listener's file descriptor.
+    """Makes the given system calls of this process and its future descendants wait for a supervising process.
 
-    The process must have a single thread. Raises `OSError` if the kernel rejects the filter.
+    Returns the seccomp file descriptor on which the supervisor receives the calls. This process must have a single
+    thread. Raises `OSError` if the kernel rejects the filter.
     """
     return install_filter(serialize_seccomp_filter(syscalls))
 

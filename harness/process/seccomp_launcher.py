@@ -19,7 +19,8 @@ import sys
 
 STANDARD_INPUT = "-"
 MAX_MESSAGE_BYTES = 1 << 16
-# A message with a BPF filter starts with this header: the system call number of seccomp(2), or 0 if unknown.
+# The harness sends this header ahead of the BPF filter. It holds the system call number of seccomp(2), which the
+# launcher needs to install the filter, or 0 if the number is unknown for this architecture.
 SYSCALL_NUMBER_HEADER = struct.Struct("=I")
 BPF_INSTRUCTION_BYTES = 8
 

@@ -39,7 +39,8 @@ def main(user: str, *command: str) -> None:
     if os.environ.get("HOME") == "/root":
         os.environ["HOME"] = account.pw_dir
     os.environ.update(USER=account.pw_name, LOGNAME=account.pw_name)
-    # `os.execvp` imports a module lazily. This call imports it now, while Python's library is sure to be readable.
+    # The new user may be unable to read Python's library, but `os.execvp` imports a module from it on first use. This
+    # call triggers that import before the user is switched.
     os.get_exec_path()
     os.initgroups(account.pw_name, account.pw_gid)
     os.setresgid(account.pw_gid, account.pw_gid, account.pw_gid)

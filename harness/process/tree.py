@@ -16,7 +16,8 @@ from pathlib import Path
 from splitbrain.harness.process.node_init_process import PROGRAM_ENDED_NAME, list_descendants
 
 # SIGSTOP, SIGCONT and SIGKILL are sent to every descendant, because a stopped or killed parent cannot pass them on.
-# Other signals, such as SIGTERM, go only to the top process's group, which may forward them.
+# Other signals, such as SIGTERM, go only to the process group at the top of the tree. Those processes can handle the
+# signal, and pass it on themselves.
 SIGNALS_FOR_WHOLE_TREE = {signal.SIGSTOP, signal.SIGCONT, signal.SIGKILL}
 
 # The letters are the thread states of proc_pid_stat(5). None means that the thread no longer exists.

@@ -57,9 +57,10 @@ logger = logging.getLogger("splitbrain")
 def check_adapter(adapter: PreparedAdapter, log: RunLog, progress: ProgressReporter) -> dict[str, Any] | None:
     """Tests that a user's adapter works correctly, and records each problem in `log` as an infrastructure error.
 
-    Returns the test's result for run.json. Returns None if nothing was tested, because the adapter comes with
-    Splitbrain or the nodes are already running. Raises `ClusterError` if this machine does not allow enough open files
-    for the run.
+    Returns a summary of the test, which is stored in run.json. Returns None if there was no test. Adapters that come
+    with Splitbrain are not tested, and neither are adapters for a cluster that the user is already running.
+
+    Raises `ClusterError` if this machine does not allow enough open files for the run.
     """
     plan = log.plan
     require_file_descriptors(plan)
@@ -93,8 +94,8 @@ def run_scenario_on_cluster(
 ) -> CoverageRecord:
     """Starts the cluster, runs the clients and the faults, and shuts the cluster down. Records the run in `log`.
 
-    `search_history` is the optional record of what earlier runs have tried. Returns the file system calls that the
-    store is known to make, at which later runs can crash a node.
+    `search_history` optionally says which faults earlier runs have tried. The result lists the file system calls that
+    the store has been seen to make. Later runs use that list to choose the calls at which they crash a node.
     """
     plan = scenario.plan
     cluster: Cluster | None = None
@@ -149,7 +150,8 @@ def _plan_first_start_crash(adapter: PreparedAdapter, log: RunLog, search_histor
     """Decides whether a node is crashed during its very first start."""
     if log.plan.cluster not in CLUSTER_OPENERS:
         return FirstStart()
-    # No crash is generated if the adapter has a special first-start command: which command to restart with is unknown.
+    # Some adapters use one command for a node's first start, and another for restarts. After a crash during the first
+    # start, it would be unclear which of the two applies. So no such crash is generated for them.
     if search_history is None or adapter.capabilities.uses_first_start:
         return plan_crash_during_first_boot(log, None)
     may_crash_nodes = "crash:kill" in allowed_fault_kinds(log.plan).get("crash", ())
@@ -200,7 +202,8 @@ def _drop_unsupported_chaos_faults(
 
     If `search_history` is given, the schedule is instead generated again without those fault types.
     """
-    # A search over many runs may regenerate the schedule with other fault types, so all allowed types are tested.
+    # With a search history, the schedule is generated again below, and may then contain any allowed fault type. So all
+    # of those are tested for support, and not only the ones in the current schedule.
     fault_types = log.fault_types if search_history is None else allowed_fault_kinds(log.plan)
     unsupported_faults = _find_unsupported_faults(cluster, fault_types)
     if not unsupported_faults:
@@ -220,13 +223,17 @@ def _drop_unsupported_chaos_faults(
 
 
 def _start_streaming_checks(plan: Plan, folder: RunFolder) -> StreamingChecks:
-    # Only linearizable workloads are checked during the run. Weaker models allow stale reads until the faults end.
+    # Only workloads that must be linearizable are checked while the run is going on. Under weaker consistency, a stale
+    # read may be legal during faults, so it is no reason to stop the run.
     workloads = [name for name in plan.workloads if promised_consistency(name, plan.promises) == LINEARIZABLE]
     return StreamingChecks(folder.path / "history.jsonl", workloads)
 
 
 def _prepare_for_load(scenario: Scenario, cluster: Cluster, folder: RunFolder, log: RunLog) -> None:
-    """Runs the faults' set-up. When two builds are compared side by side, also waits until both clusters are ready."""
+    """Does the last preparations before clients start: the set-up that the run's faults need.
+
+    If this is one of two simultaneous runs that compare two builds of the store, also waits for the other run.
+    """
     plan = scenario.plan
     if isinstance(cluster, RealCluster):
         cluster.prepare_faults({*log.fault_types, *(fault.family for fault in log.schedule)})
@@ -237,7 +244,11 @@ def _prepare_for_load(scenario: Scenario, cluster: Cluster, folder: RunFolder, l
 
 
 def _run_loop_on_cluster(loop: LoopState, cluster: Cluster, scenario: Scenario) -> None:
-    """Runs the main loop, with the extras that this kind of cluster supports, such as reading each node's replica."""
+    """Runs the main loop, after setting up what is specific to simulated or to real clusters.
+
+    A real cluster restarts nodes that exit. If its adapter can read a node's local data, the loop also gets that
+    function, to compare the replicas.
+    """
     if isinstance(cluster, SimulatedCluster):
         drive_simulated_run(loop, cluster, scenario)
         return
@@ -263,7 +274,7 @@ def _close_cluster(cluster: Cluster, log: RunLog) -> None:
 
 
 def _record_final_node_state(cluster: Cluster | None, folder: RunFolder, log: RunLog) -> None:
-    """Records the number of restarts in a real cluster. In a simulated cluster, saves the Raft logs to disk instead."""
+    """Saves what the analysis needs from the nodes: how often real nodes restarted, or simulated nodes' Raft logs."""
     if isinstance(cluster, RealCluster):
         log.restarts = sum(max(0, node.start_count - 1) for node in cluster.nodes.values())
     elif isinstance(cluster, SimulatedCluster):

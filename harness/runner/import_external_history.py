@@ -28,7 +28,8 @@ IMPORTED_RUNS_FOLDER = "checked"
 HISTORY_FILE = "history.jsonl"
 OUTCOME_BY_VERDICT = {"valid": Outcome.PASS, "invalid": Outcome.VIOLATION, "unknown": Outcome.INCONCLUSIVE}
 DEFAULT_EVENT_INTERVAL_NS = MILLISECOND  # The events of a history without timestamps are shown this far apart.
-# If a history's first timestamp is larger than this (ten days), its timestamps are assumed to be Unix time.
+# Timestamps may count from the start of the test or from 1970. If the earliest is above this limit of ten days, they
+# are taken to count from 1970, and are shifted to start at 0.
 MAX_RELATIVE_START_NS = 10 * 86_400 * SECOND
 
 
@@ -37,8 +38,10 @@ def import_history(
 ) -> tuple[RunFolder, Path]:
     """Copies a history into a new run folder, and returns the folder and the copy that is to be checked.
 
-    Each event gets an index, by which the verdict refers to operations. JSON has no sets, and no maps with numbers as
-    keys. A history with such values is therefore checked as EDN, and the report shows these values as text.
+    The copy is normally JSON Lines. But JSON cannot express sets, or maps with numbers as keys. If the history has such
+    values, the copy is in EDN, Jepsen's format, and the report shows these values as text.
+
+    The events are numbered, so that the checker's verdict can refer to them.
 
     Raises:
         ResultsWriteError: The results cannot be written.

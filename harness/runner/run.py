@@ -117,13 +117,15 @@ def run_scenario(
     load_history_into_run_log(folder, log)
     analysis = analyze_run(log, progress.print_message)
     if analysis.findings_of_checks(Check.INTERRUPTED):
-        # Ctrl-C during the analysis marks the run as interrupted, so later runs do not count its faults as tried.
+        # The user pressed Ctrl-C during the analysis, so this run's faults may have caused a violation that went
+        # unnoticed. Marking the run as interrupted makes later runs try those faults again.
         log.interrupted = True
 
     coverage = None
     if search_history is not None and log.fault_steps:
         search_history, coverage = _add_run_to_search(log, analysis, metadata, search_history, folder, progress)
-        # The crashes of this run count as tried only if the run got as far as its final checks.
+        # The updated search history is the better source for which crashes have been tried: it includes those of this
+        # run only if the run got as far as its final checks.
         crash_points = search_history.crash_points
     log.crash_points = summarize_crash_points(crash_points, log.crash_visits)
     if report == "unless-pass":
@@ -176,10 +178,10 @@ def _add_run_to_search(
     folder: RunFolder,
     progress: ProgressReporter,
 ) -> tuple[SearchHistory, SearchCoverage]:
-    """Adds this run to the search history, which records the faults that runs have tried so far.
+    """Adds this run to the search history, a file that tells later runs which faults have been tried already.
 
-    Returns the updated history, and a summary of how much has been tried. If the history cannot be saved, only later
-    runs are affected. The outcome of this run is still valid.
+    Returns the updated history, and a summary of how much has been tried. A failure to save the file is only printed,
+    because it does not affect the outcome of this run.
     """
     record = build_search_run_record(log, analysis, store_fingerprint(metadata))
     try:

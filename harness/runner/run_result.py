@@ -41,12 +41,15 @@ class RunResult(msgspec.Struct):
     strategy: str = ""  # `strategy` names the method by which `--faults chaos` generated the faults, or is empty.
     simulated_seconds: float | None = None  # This field and `trace_hash` are set only for simulated runs.
     trace_hash: str | None = None
-    failure: Failure | None = None  # A replay reproduces this run if it ends with the same failure.
-    # `promises` lists the safety and liveness properties of consensus, and says for each what this run showed.
+    # `failure` identifies how the run failed, if it did. A replay compares its own failure with this one.
+    failure: Failure | None = None
+    # `promises` lists what a consensus protocol must guarantee. Each entry says whether the guarantee held in this run,
+    # was broken, or was not put to the test.
     promises: list[ConsensusProperty] = []
     findings: list[Finding] = []
     adapter_check_skipped: bool = False
-    # These are warnings from the adapter's self-test. Their cause may be in the adapter or in the store.
+    # Before a run, the harness tests the adapter. These are the warnings from that test, which cannot tell whether the
+    # adapter or the store has caused them.
     adapter_warnings: list[str] = []
     client_errors: list[ClientError] = []  # Only the most frequent client errors are listed.
     # `crash_points` lists the store's file system calls, and how often a node was crashed at each of them.

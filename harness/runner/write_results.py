@@ -94,9 +94,9 @@ def write_results(
 
 
 def _mark_result_interrupted(result: RunResult) -> None:
-    """Marks the result as interrupted by Ctrl-C. The outcome becomes inconclusive, unless it is a violation.
+    """Marks the result as interrupted by Ctrl-C, which tells a series of runs to stop.
 
-    Callers start no further runs after such a result.
+    A violation that was already found still counts. Any other outcome becomes inconclusive.
     """
     if result.outcome == Outcome.VIOLATION:
         reasons = [*result.reasons, INTERRUPTED_MESSAGE]
@@ -143,7 +143,8 @@ def _timeline_lines_for_violations(log: RunLog, analysis: RunAnalysis) -> Iterat
     for finding in analysis.findings_of_checks(Check.LOG, Check.REPLICAS):
         evidence = ": ".join(finding.lines[:2])
         yield _violation_timeline_line(max(0, finding.at_ns or 0), finding.node, finding.check, evidence)
-    # Node events have host time, but the timeline needs run time. The first election has both, giving the offset.
+    # Nodes stamp their events with the host's clock, but the timeline counts from the start of the run. The time of the
+    # first election is known on both scales, so it gives the offset between them.
     election = analysis.raft.first_election
     run_time_by_election = {(node, str(term)): at_ns for at_ns, node, term in log.elections}
     if election is None or (election.node, election.message) not in run_time_by_election:
@@ -176,7 +177,10 @@ def _write_replay_files(folder: RunFolder, scenario: Scenario, log: RunLog, resu
 
 
 def _write_message_trace(scenario: Scenario, folder: RunFolder, progress: ProgressReporter) -> None:
-    """Simulates a failed run again to record every message for the report. The outcome does not depend on the trace."""
+    """Repeats a failed simulation, this time recording every message between nodes, so the report can show them.
+
+    If that recording fails, the run's outcome stays as it is.
+    """
     progress.print_message("running it again to record every message")
     trace = TraceRecorder(StepObserver() if scenario.black_box else InvariantChecker())
     message = "the messages could not be written; the run itself is complete"
@@ -242,7 +246,8 @@ def _unix_time_of_failure(folder: Path) -> float:
         failure_ns = run.broken_invariant.at_ns
     else:
         failure_ns = end_ns
-    # The history file was last modified when the run ended. That converts times within the run to Unix time.
+    # `failure_ns` counts from the start of the run. To convert it, the Unix time of the run's end is needed, and the
+    # modification time of the history file provides that.
     history = folder / "history.jsonl"
     end_unix_time = (history if history.exists() else folder).stat().st_mtime
     return end_unix_time - (end_ns - failure_ns) / SECOND

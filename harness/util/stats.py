@@ -8,8 +8,8 @@ import msgspec
 
 Z_95 = 1.959963984540054  # This is the 0.975 quantile of the standard normal distribution.
 
-# A failure is classified as frequent or rare by testing which of these two failure rates fits the runs better.
-# The two failure rates are far apart, so that a few runs are enough to tell them apart.
+# `is_frequent_failure` decides whether a test fails often or rarely, by asking which of these two rates fits its runs
+# better. The rates are far apart, so that a few runs are enough to decide.
 FREQUENT_FAILURE_RATE = 0.8
 RARE_FAILURE_RATE = 0.4
 MAX_DECISION_ERROR_RATE = 0.15
@@ -54,10 +54,11 @@ def fisher_exact_p_value(hits: tuple[int, int], tries: tuple[int, int]) -> float
 
 
 def is_frequent_failure(failures: int, runs: int) -> bool | None:
-    """Returns whether a failure is frequent rather than rare, or None if more runs are needed to decide.
+    """Returns whether a test that failed in `failures` of `runs` runs fails often, or None if more runs are needed.
 
-    This is a sequential probability ratio test. Three failures in a row mean "frequent", and two passes in a row mean
-    "rare". After `MAX_RUNS_TO_DECIDE` runs, the more likely rate wins.
+    This is a sequential probability ratio test, which decides as early as the evidence allows. If the first three runs
+    fail, the answer is True. If the first two pass, it is False. After `MAX_RUNS_TO_DECIDE` runs, the answer is
+    whichever is more likely.
 
     See A. Wald, "Sequential tests of statistical hypotheses", Annals of Mathematical Statistics 16 (1945).
     """
@@ -71,11 +72,14 @@ def is_frequent_failure(failures: int, runs: int) -> bool | None:
 
 
 def runs_needed_to_reproduce(failures: int, runs: int, miss_probability: float = 0.01) -> int:
-    """Returns how many further runs reproduce a failure with a probability of at least `1 - miss_probability`.
+    """Returns how often to rerun a flaky test, so that its failure almost certainly shows up again.
 
-    The failure occurred in `failures` of `runs` runs. A few runs give only a rough estimate of the failure rate, so
-    this function uses Laplace's rule of succession: the next run fails with probability (failures + 1) / (runs + 2). It
-    adds imagined passes one by one, until so long a streak of passes is unlikely enough.
+    The test has failed in `failures` of `runs` runs so far. The chance that all of the reruns pass is at most
+    `miss_probability`.
+
+    A few runs give only a rough estimate of the failure rate, so this function uses Laplace's rule of succession: the
+    next run fails with probability (failures + 1) / (runs + 2). It multiplies the chances of one pass after another,
+    and updates the estimate after each, until the product is small enough.
     """
     assert 0 < failures <= runs, "the rate of a failure that never occurred is unknown"
     chance_of_only_passes = 1.0

@@ -14,7 +14,7 @@ from splitbrain.checker.terminal_escaping import escape_controls
 MARKDOWN_MARKUP = re.compile(r"[\\`*<&|~]|(?<![^\W_])_|_(?![^\W_])|\](?=[(\[:])")
 
 # GitHub Actions treats output such as `::error::text` or `##[error]text` as a command. This pattern finds both.
-# The pattern also matches `##\[error]`, which is how that text looks after escaping for the `rich` library.
+# The `rich` library escapes `[` with a backslash, which it removes again when printing. So `##\[error]` matches too.
 GITHUB_WORKFLOW_COMMAND = re.compile(r"^[^\S\n]*:(?=:[A-Za-z][\w-]*(?: .*)?::)|#(?=#\\*\[)", re.MULTILINE)
 
 PROPERTY_STATUS_LABELS = {True: "kept", False: "broken", None: "not seen"}

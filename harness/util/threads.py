@@ -11,7 +11,8 @@ from typing import Any
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
 BARRIER_POLL_SECONDS = 0.01
-# Both processes continue this long after the later one has arrived, so that the earlier one has time to notice.
+# Two processes that wait for each other at a barrier must continue at the same moment. The first to arrive needs time
+# to notice the second, so both continue this long after the second has arrived.
 BARRIER_RELEASE_DELAY_NS = 100 * MILLISECOND
 
 

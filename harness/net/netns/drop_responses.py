@@ -28,14 +28,17 @@ from splitbrain.harness.net.netns.nftables_expressions import (
     match_register_value,
 )
 
-# These offsets count from the start of the IP header, and assume that the header has no options.
+# These are the positions of the protocol number and of the TCP flags, in bytes from the start of the IP header. The
+# second assumes the usual IP header of 20 bytes, without options.
 IP_PROTOCOL_OFFSET = 9
 TCP_FLAGS_OFFSET = 20 + 13
 TH_PUSH = 0x08
-# At most this many packets may be let through before dropping starts. No operation needs that many.
+# A caller may let some packets through before the dropping starts. This caps that number, far above what one operation
+# needs.
 MAX_ALLOWED_PACKETS = 10_000
 
-# Only TCP segments with the PSH flag are dropped. PSH marks the end of a write, so no message arrives whole.
+# This matches the packets to drop: TCP segments with the PSH flag, which the last segment of each write has. So no
+# message arrives complete, while the segments that open and close connections still pass.
 MATCH_TCP_PUSH = (
     load_packet_bytes(IP_PROTOCOL_OFFSET, 1),
     match_register_value(bytes([socket.IPPROTO_TCP])),

@@ -48,7 +48,8 @@ SO_RCVBUFFORCE = 33
 
 # A veth pair connects the daemon to the bridge. The names of both of its interfaces start with this text.
 DAEMON_INTERFACE_NAME = "wire"
-# Without privileges, Linux usually caps this socket buffer at 208 kB. TCP retransmits whatever overflows it.
+# This receive buffer is requested for the daemon's packet socket. Without privileges, Linux usually grants only 208 kB.
+# Bursts may then lose packets, which is acceptable because TCP retransmits them.
 RECEIVE_BUFFER_BYTES = 8 << 20
 REPLY_TIMEOUT_SECONDS = 5.0
 EXIT_TIMEOUT_SECONDS = 1.0
@@ -74,7 +75,8 @@ class ImpairmentController:
         self._port_numbers = itertools.count(1)
         # The daemon keeps running after the first impairment, so that later faults need not wait for it to start.
         self._daemon: subprocess.Popen[bytes] | None = None
-        # This table diverts packets to the daemon. It slows down all traffic, so it exists only while it is needed.
+        # This nftables table sends the packets of faulty links to the daemon that delays or drops them. Every packet on
+        # the bridge has to pass its rule, so the table is deleted whenever no link needs it.
         self._table: AddressPairTable | None = None
         self._hooked_ports: set[str] = set()
         self._impairments: dict[AddressPair, list[Impairment]] = {}
@@ -107,7 +109,7 @@ class ImpairmentController:
     def _discard_impairment(self, pairs: Collection[AddressPair], impairment: Impairment) -> None:
         for pair in pairs:
             impairments = self._impairments.get(pair, [])
-            # After a failed `add_impairment`, the caller may try to remove an impairment that was never added.
+            # The impairment may be missing: a caller also removes it to clean up after `add_impairment` has failed.
             if impairment in impairments:
                 impairments.remove(impairment)
             if not impairments:
@@ -167,9 +169,10 @@ class ImpairmentController:
         return {(source, target) for source, target in json.loads(reply)}
 
     def _poll_drained_pairs(self, daemon: subprocess.Popen[bytes]) -> None:
-        """Keeps checking for links with no fault and no queued packets, and lets them bypass the daemon again.
+        """Runs in a thread, and takes links off the detour through the daemon once they no longer need it.
 
-        If the daemon has died, all links bypass it again.
+        A link needs the detour while it has a fault, or while the daemon still holds packets of it. If the daemon has
+        died, all links are taken off.
         """
         while self._daemon is daemon:
             self._has_draining_pairs.wait(IDLE_POLL_INTERVAL_SECONDS)
@@ -200,7 +203,8 @@ class ImpairmentController:
             ports = {port for port in all_ports if not port.startswith(DAEMON_INTERFACE_NAME)}
             new_ports = sorted(ports - self._hooked_ports)
             self._table.add_chains([NftablesChain(port, NF_NETDEV_INGRESS, port) for port in new_ports])
-            # Ports that have disappeared are forgotten, because the kernel has deleted their nftables chains.
+            # This also forgets the bridge ports that no longer exist. The kernel has deleted their chains, so a new
+            # port with the same name needs a new chain.
             self._hooked_ports = ports
 
     def max_delay_seconds(self, pairs: Iterable[AddressPair]) -> float:
@@ -265,7 +269,8 @@ def _open_packet_socket() -> socket.socket:
         interfaces.await_carrier(DAEMON_INTERFACE_NAME)
     packet_socket = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(ETH_P_ALL))
     packet_socket.bind((DAEMON_INTERFACE_NAME, ETH_P_ALL))
-    # Packets on a veth pair have no valid checksum. The virtio header tells the kernel so when they are re-sent.
+    # Linux does not compute checksums for packets on a veth pair, and flags them instead. With this option, each frame
+    # carries that flag in a virtio header. So a frame that the daemon sends on is not rejected for its checksum.
     packet_socket.setsockopt(SOL_PACKET, PACKET_VNET_HDR, 1)
     packet_socket.setsockopt(SOL_PACKET, PACKET_IGNORE_OUTGOING, 1)
     packet_socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)

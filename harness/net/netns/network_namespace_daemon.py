@@ -40,7 +40,8 @@ BRIDGE_NAME = "bridge"
 NODE_INTERFACE_NAME = "eth0"
 SUBNET_PREFIX = "10.77.0"
 IPV4_SYSCTLS = {
-    # After a partition heals, TCP retransmits within a second. The default backoff grows to two minutes.
+    # This caps TCP's retransmission timeout at one second, so that connections resume soon after a partition heals. By
+    # default, the timeout grows to two minutes.
     "tcp_rto_max_ms": "1000",
     # This sysctl lets a store listen on ports below 1024 without being root.
     "ip_unprivileged_port_start": "0",
@@ -76,7 +77,9 @@ class NamespaceDaemon(ReapingRpcServer):
             process = subprocess.Popen(
                 command, env=environment, cwd=folder, stdin=stdin, stdout=stdout, stderr=stderr, start_new_session=True
             )
-            # Without a return code, the subprocess module would reap the child, and its exit status would be lost.
+            # This daemon collects the exit statuses of its children itself. The dummy return code makes `subprocess`
+            # believe that this child is done. Otherwise it might reap the child first, and the real status would be
+            # lost.
             process.returncode = 0
             return process.pid
 

@@ -102,7 +102,7 @@ TYPE_BITS = 6
 ADDRESS_PAIR_KEY_TYPE = TYPE_IPADDR << TYPE_BITS | TYPE_IPADDR
 
 FAMILY_NUMBERS = {"netdev": NFPROTO_NETDEV, "bridge": NFPROTO_BRIDGE}
-# The chains run before connection tracking, which would let established connections pass.
+# This priority puts the rules ahead of connection tracking, so that they also apply to established connections.
 CHAIN_PRIORITY = NF_IP_PRI_RAW
 # A rule needs this id to refer to a set that is created in the same transaction.
 PAIR_SET_ID = 1
@@ -162,8 +162,9 @@ class AddressPairTable:
         except NetlinkError as error:
             if error.code not in {errno.EINVAL, errno.EOPNOTSUPP}:
                 raise
-            # Kernels before 5.12 lack NFT_TABLE_F_OWNER, so they do not delete the table when this process is killed.
-            # A table that is left behind is deleted by the next run, in `remove_orphaned_tables`.
+            # The flag NFT_TABLE_F_OWNER makes the kernel delete the table when this process dies. Kernels before 5.12
+            # reject it, so the table is created without it. If this process is then killed, the next run deletes the
+            # table, in `remove_orphaned_tables`.
             self._commit_transaction([*self._build_table_requests(0), *chain_requests])
 
     def _build_table_requests(self, table_flags: int) -> list[NetlinkMessage]:

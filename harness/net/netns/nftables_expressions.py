@@ -131,7 +131,10 @@ def match_address_pair_in_set(set_name: str, set_id: int) -> list[bytes]:
 
 
 def match_all_but_first_packets(packet_count: int) -> bytes:
-    """Returns the expression of `limit rate over 1/hour burst N packets`, which matches all but the first N packets."""
+    """Returns an expression that matches every packet except the first `packet_count` ones.
+
+    It is a rate limit that practically never refills: `limit rate over 1/hour burst N packets`.
+    """
     return _encode_expression(
         "limit",
         be64_attribute(NFTA_LIMIT_RATE, 1),

@@ -41,7 +41,8 @@ ETH_HLEN = 14
 IP_HEADER_OFFSET = VIRTIO_NET_HDR_BYTES + ETH_HLEN
 IP_PROTOCOL_OFFSET = IP_HEADER_OFFSET + 9
 IP_ADDRESS_PAIR = slice(IP_HEADER_OFFSET + 12, IP_HEADER_OFFSET + 20)
-# The payload of a UDP datagram starts here. In a TCP segment, this offset is in the middle of the TCP header.
+# `corrupt_frame` damages a byte from this offset on, which spares the addresses and ports. In a UDP datagram, the
+# payload starts here. In a TCP segment, the rest of the TCP header comes first.
 UDP_PAYLOAD_OFFSET = IP_HEADER_OFFSET + 20 + 8
 TCP_DATA_OFFSET_BYTE = 12
 
@@ -50,7 +51,9 @@ MAX_FRAMES_PER_READ = 64  # This limit keeps a flood of incoming frames from del
 MAX_CONTROL_READ_BYTES = 1 << 16
 REORDER_DELAY_SECONDS = 0.02
 MAX_QUEUE_SECONDS = 1.0  # A rate-limited link drops new packets once its queue holds this many seconds of traffic.
-# After a fault ends, traffic stops going through this daemon at its next pause, or else after the timeout.
+# After a link's fault ends, its packets should stop passing through this daemon. Switching over in mid-traffic could
+# reorder them. So the switch waits until the link has been idle for `DRAIN_PAUSE_SECONDS`, but at most for
+# `DRAIN_TIMEOUT_SECONDS`.
 DRAIN_PAUSE_SECONDS = 0.002
 DRAIN_TIMEOUT_SECONDS = 1.0
 
@@ -76,7 +79,10 @@ class ImpairedLink:
         self._is_in_loss_burst = False
 
     def set_impairments(self, impairments: list[Impairment], now: float) -> list[bytes]:
-        """Sets the impairments for future packets, and returns any held frames that are released by the change."""
+        """Replaces the faults of this link. Returns the frames that the caller must send now.
+
+        Some faults hold frames back for as long as they last. Those frames are returned when the last such fault ends.
+        """
         if impairments != self._impairments:
             self._impairments = impairments
             self._last_change_time = now
@@ -177,7 +183,8 @@ def corrupt_frame(frame: bytes, rng: Random) -> bytes:
         offset = len(frame) - 1
     corrupted = bytearray(frame)
     corrupted[offset] ^= 0xFF
-    # The virtio header is cleared, because its flag "checksum not computed yet" makes the receiver skip the check.
+    # The virtio header may have a flag that makes the receiver skip verifying the checksum. The header is cleared, so
+    # that the receiver notices the damage.
     corrupted[:VIRTIO_NET_HDR_BYTES] = bytes(VIRTIO_NET_HDR_BYTES)
     return bytes(corrupted)
 
@@ -194,7 +201,10 @@ class FrameScheduler:
         self._rng = Random()  # noqa: S311 - The random numbers are not used for security.
 
     def update_links(self, links: list[tuple[str, str, list[Impairment]]], now: float) -> list[tuple[str, str]]:
-        """Sets the links that pass through this daemon, and their faults. Returns the links that no longer need it."""
+        """Replaces the list of links whose packets pass through this daemon, and the faults of each.
+
+        Returns the links that can bypass the daemon from now on, because they have neither faults nor queued packets.
+        """
         previous_links, self._links_by_packed_pair = self._links_by_packed_pair, {}
         drained_pairs = []
         for source, target, impairments in links:

@@ -104,7 +104,10 @@ class NetworkProber:
 
     @contextmanager
     def _open_temporary_sockets(self, pairs: Collection[AddressPair]) -> Iterator[dict[str, socket.socket]]:
-        """Yields a new socket for each existing address, so that a slow measurement does not block other probes."""
+        """Yields a newly opened socket for each address in `pairs` that exists.
+
+        A slow measurement uses these instead of the shared sockets, so that other probes need not wait for it.
+        """
         addresses = {address for pair in pairs for address in pair}
         with self._lock:
             netns_paths = {address: path for address, path in self._netns_paths.items() if address in addresses}

@@ -50,8 +50,8 @@ def enter_new_namespaces() -> None:
     if child_pid := os.fork():
         _, wait_status = os.waitpid(child_pid, 0)
         os._exit(os.waitstatus_to_exitcode(wait_status) & 0xFF)
-    # Programs look up their own process id in /proc, so the new PID namespace needs a new mount of /proc.
-    # Some containers forbid mounting /proc. It then keeps showing the pids of the outer namespace, which is tolerated.
+    # /proc must be mounted again to show the pids of the new PID namespace, which programs expect to find there. Some
+    # containers forbid that mount. The error is ignored, and /proc then keeps showing the outer pids.
     _libc.mount(b"proc", b"/proc", b"proc", MS_NOSUID | MS_NODEV | MS_NOEXEC, None)
 
 
@@ -84,7 +84,10 @@ def _enter_user_namespace() -> None:
 
 
 def _write_identity_id_maps(pid: int) -> bool:
-    """Maps all ids to themselves if this user is root, and otherwise only the user's own. Returns True on success."""
+    """Makes user and group ids mean the same inside the user namespace of `pid` as outside.
+
+    Root can do that for all ids, and any other user only for their own. Returns True on success.
+    """
     for map_name, effective_id in (("uid_map", os.geteuid()), ("gid_map", os.getegid())):
         ranges = [line.split() for line in Path(f"/proc/self/{map_name}").read_text(encoding="ascii").splitlines()]
         full_map = "".join(f"{first_id} {first_id} {count}\n" for first_id, _, count in ranges)
@@ -111,7 +114,8 @@ def _advice_for_allowing_namespaces() -> str:
     for name, (restricting_value, allowing_value) in RESTRICTING_SYSCTLS.items():
         if _read_sysctl(name) == restricting_value:
             advice += f"; allow it with: sudo sysctl {name}={allowing_value}"
-    # A container sees its host's sysctls, but its own seccomp profile may also forbid namespaces.
+    # Inside a container, changing the host's sysctls may not be enough: the container's seccomp profile can forbid
+    # namespaces too. So the advice mentions that as well.
     if any(marker.exists() for marker in CONTAINER_MARKERS):
         advice += "; a container may do it if it was started with --security-opt seccomp=unconfined"
     return advice

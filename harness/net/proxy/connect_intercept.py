@@ -21,8 +21,8 @@ from splitbrain.harness.process.seccomp import InterceptedSyscalls, SeccompListe
 
 CONNECT_SYSCALLS: InterceptedSyscalls = {"connect": None}
 
-# This socket option (linux/in.h) delays the choice of the local port from bind() until connect().
-# With IP_BIND_ADDRESS_NO_PORT, connections to different targets can share a local port, so ports do not run out.
+# Binding a socket to a source address normally reserves a local port for it alone, so ports can run out. This socket
+# option (linux/in.h) leaves the choice to connect(), which can use one port for several targets.
 IP_BIND_ADDRESS_NO_PORT = 24
 
 SOCKADDR_IN_BYTES = 16
@@ -49,7 +49,8 @@ class ConnectListener(SeccompListener):
     def receive_connect(self) -> ConnectCall | None:
         """Returns the next intercepted connect() call, or None if none is pending.
 
-        Raises `EOFError` if all processes have exited, and `PermissionError` if the caller's memory is not writable.
+        Raises `EOFError` if all processes have exited. Raises `PermissionError` if the memory of the calling program is
+        not writable, because redirecting a call means overwriting its target port there.
         """
         call = self.receive_call()
         if call is None:
@@ -62,7 +63,8 @@ class ConnectListener(SeccompListener):
             if address is None or b"TCP" not in os.getxattr(f"/proc/{call.thread_id}/fd/{fd}", "system.sockprotoname"):
                 return ConnectCall(call)
         except PermissionError:
-            # The caller's memory is unreadable. The sockaddr's length still shows whether this may be an IP connection.
+            # The target address cannot be read from the caller's memory, but its length is known. If no IP address has
+            # that length, the call needs no redirection and may proceed.
             if sockaddr_bytes not in {SOCKADDR_IN_BYTES, SOCKADDR_IN6_BYTES, SOCKADDR_STORAGE_BYTES}:
                 return ConnectCall(call)
             self.fail_call(call, errno.EACCES)

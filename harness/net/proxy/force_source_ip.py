@@ -83,7 +83,7 @@ def _bind_sockets_until_exit(listener: ConnectListener, source_address: str, sub
 
 
 def main(source_address: str, subnet: str, module: str) -> int:
-    """Runs the module, and returns its exit status."""
+    """Runs `module` with its connections to `subnet` coming from `source_address`. Returns its exit status."""
     child_pid, status_socket = fork_with_intercepted_connects(partial(_run_module_as_main, module))
     error_message, listener_fds, _, _ = socket.recv_fds(status_socket, MAX_STATUS_BYTES, 1)
     if not listener_fds:

@@ -27,13 +27,16 @@ LINGER_WITH_ZERO_TIMEOUT = struct.pack("=ii", 1, 0)
 
 
 class ResponseDropper:
-    """Lets the first N chunks of data pass, and withholds the rest. N is a total over all links that use it."""
+    """Makes the proxy hold back responses, after letting the first `allowed_chunks` chunks of data through.
+
+    A chunk is what one read from a socket returns. Several links can share one dropper, and so share that allowance.
+    """
 
     def __init__(self, allowed_chunks: int) -> None:
         self._remaining_chunks = allowed_chunks
 
     def should_withhold_chunk(self, chunk: Chunk) -> bool:
-        """Counts a chunk and returns whether to withhold it. The end of a stream and a reset always pass."""
+        """Returns whether to hold back this chunk, and counts it. A chunk that signals a close or a reset passes."""
         if not chunk:
             return False
         self._remaining_chunks -= 1
@@ -45,9 +48,12 @@ class ProxyLink:
 
     def __init__(self, rng_seed: str) -> None:
         self.is_partitioned = False
-        self.is_fault_free = True  # This flag is cached because each stream reads it for every chunk.
-        self.blocked_count = 0  # This counts the chunks and connection attempts that the current partition has blocked.
-        # This counts the chunks of data that were sent since the last `ResponseDropper` was set.
+        # Whether this link has no faults is asked for every chunk of data, so the answer is kept here and not
+        # recomputed.
+        self.is_fault_free = True
+        # This counts how often the current partition has blocked data or a connection attempt on this link.
+        self.blocked_count = 0
+        # This counts the chunks of data that were sent on this link since a fault last began to drop its responses.
         self.response_chunk_count = 0
         self.open_streams: set[RelayStream] = set()
         self.stalled_streams: set[RelayStream] = set()
@@ -70,7 +76,10 @@ class ProxyLink:
         self._resume_stalled_streams()
 
     def hold_largest_stream(self) -> None:
-        """Stalls one connection on this link. Watches the next few messages, and picks the sender of the largest."""
+        """Holds back the data of one connection on this link, preferably the one that replicates data.
+
+        That is assumed to be the connection that carries the largest of the next few messages.
+        """
         self._picker = ConnectionPicker()
         self._resume_stalled_streams()
 
@@ -91,7 +100,7 @@ class ProxyLink:
         self.is_fault_free = not (self.is_partitioned or self._delays_and_jitters or self._dropper or self._picker)
 
     def _resume_stalled_streams(self) -> None:
-        """Lets the stalled streams try again, after the faults of this link have changed."""
+        """Retries sending the data that faults have held back. It is called whenever this link's faults change."""
         self._update_fault_free_flag()
         if not self.is_partitioned:
             streams, self.stalled_streams = self.stalled_streams, set()
@@ -116,7 +125,7 @@ class ProxyLink:
         return self._dropper is not None and self._dropper.should_withhold_chunk(chunk)
 
     def draw_delay_seconds(self) -> float:
-        """Returns the delay for a new chunk: the sum of all delays, each with a random part of its jitter."""
+        """Returns how long to delay a new chunk. Each active delay fault adds its fixed delay, plus random jitter."""
         return sum(delay + self._rng.uniform(0.0, jitter) for delay, jitter in self._delays_and_jitters)
 
     def max_delay_seconds(self) -> float:
@@ -223,7 +232,10 @@ class RelayStream:
             self._set_reading(enabled=self._queued_bytes <= MAX_QUEUED_BYTES)
 
     def _try_deliver_first_chunk(self) -> bool:
-        """Returns whether the first chunk left the queue. If not, arranges for `deliver_due_chunks` to run again."""
+        """Tries to send the oldest queued chunk, and returns whether it has left the queue.
+
+        If the chunk has to wait, this method arranges for `deliver_due_chunks` to be called again later.
+        """
         due_time, chunk = self._queue[0]
         if self._link.is_blocking_stream(self):
             self._link.stalled_streams.add(self)

@@ -25,11 +25,12 @@ MAX_STATUS_BYTES = 4096
 
 
 def fork_with_intercepted_connects(child_main: Callable[[], None]) -> tuple[int, socket.socket]:
-    """Runs `child_main` in a child process whose connect() calls are intercepted. Returns (pid, status socket).
+    """Runs `child_main` in a child process whose connect() calls are intercepted. Returns its pid and a socket.
 
-    The child sends the file descriptor of its seccomp listener over the socket, and an error message if it fails. The
-    socket reaches EOF when `child_main` calls exec or returns. The child gets a new session. The calling process must
-    have a single thread.
+    The child reports on its start through that socket. It sends the seccomp file descriptor from which the intercepted
+    calls can be read, and an error message if it fails. The socket reaches EOF when `child_main` calls exec or returns.
+
+    The child gets a new session. The calling process must have a single thread.
     """
     parent_socket, child_socket = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     parent_pid = os.getpid()

@@ -1,6 +1,7 @@
 """Implements the proxy's TCP relays. Each relay forwards one source address's connections to one target port.
 
-A relay refuses connections whenever its target does. During a partition in either direction, it ignores SYN packets.
+To the connecting program, a relay must behave like the real target behind a real network. So it refuses connections
+whenever the target does. During a partition in either direction, it ignores SYN packets, so connect() hangs.
 
 When the partition heals, TCP's exponential backoff could keep clients waiting for a long time. So the relay connects to
 each waiting client, and TCP merges the two attempts into one connection (simultaneous open, RFC 9293).
@@ -66,12 +67,13 @@ class TcpRelay:
         self._target = target
         self._forward_link = forward_link
         self._return_link = return_link
-        # These connections to the target were opened in advance, and wait for a client. Each is (time opened, socket).
+        # The relay connects to the target before it accepts a client, to learn whether the target refuses. These are
+        # the connections that still wait for their client, each as (time opened, socket).
         self._prepared_connections: deque[tuple[float, socket.socket]] = deque()
         self._is_partitioned = False
         self._has_waiting_clients = False
-        # To make the kernel drop SYNs during a partition, the relay fills its accept queue with dummy connections.
-        # `_queue_fillers` maps the local address of each dummy connection to its socket.
+        # During a partition, connect() to this relay must hang. The kernel ignores SYNs while a listener's accept queue
+        # is full, so the relay fills that queue with dummy connections. They are kept here, by their local address.
         self._queue_fillers: dict[SocketAddress, socket.socket] = {}
         self._listener = socket.create_server((target[0], 0), backlog=LISTEN_BACKLOG, reuse_port=True)
         self._listener.setblocking(False)
@@ -82,7 +84,8 @@ class TcpRelay:
     def update_partition_state(self) -> bool:
         """Stops accepting connections while the link is partitioned, and resumes after the heal.
 
-        Returns whether clients may still be waiting in connect() for this relay.
+        Returns True if the partition has just healed and clients tried to connect during it. Those clients may still be
+        blocked in connect().
         """
         is_partitioned = self._forward_link.is_partitioned or self._return_link.is_partitioned
         if is_partitioned == self._is_partitioned:
@@ -99,7 +102,10 @@ class TcpRelay:
         return had_waiting_clients
 
     def _fill_accept_queue(self) -> None:
-        """Makes the kernel drop SYN packets, which it does while the accept queue is full."""
+        """Makes new connections to this relay hang, as in a partition.
+
+        It fills the listener's accept queue. While that is full, the kernel ignores SYN packets.
+        """
         self._loop.set_reader(self._listener.fileno(), None)
         # `listen(0)` shrinks the accept queue to one entry, so that a single dummy connection fills it.
         self._listener.listen(0)
@@ -108,7 +114,10 @@ class TcpRelay:
         self._queue_fillers[filler.getsockname()] = filler
 
     def prepare_for_client(self) -> None:
-        """Connects to the target for a client that is about to connect. Raises `OSError` if the target refuses."""
+        """Opens the relay's connection to the target, just before a client's connect() to the relay proceeds.
+
+        Raises `OSError` if the target refuses, so that the client's connect() can fail in the same way.
+        """
         if self._is_partitioned:
             self._has_waiting_clients = True
             self._forward_link.count_if_partitioned()
@@ -129,9 +138,9 @@ class TcpRelay:
         return connection, _start_connecting(connection, self._target)
 
     def _close_unused_connections(self) -> None:
-        """Closes connections to the target that were opened in advance, but whose client never arrived.
+        """Closes the connections that `prepare_for_client` opened to the target, if no client has come to use them.
 
-        A client fails to arrive if a signal interrupts its connect(), or if a partition starts just then.
+        That happens if a signal interrupts the client's connect(), or if a partition starts just then.
         """
         cutoff_time = time.monotonic() - UNUSED_CONNECTION_TIMEOUT_SECONDS
         while self._prepared_connections and self._prepared_connections[0][0] <= cutoff_time:
@@ -152,12 +161,16 @@ class TcpRelay:
         return True
 
     def connect_to_waiting_client(self, client_address: SocketAddress) -> None:
-        """Connects to a client that is stuck in connect() after a partition. TCP merges both attempts into one."""
+        """Completes a client's connect() that has been hanging since a partition, without waiting for TCP to retry.
+
+        The relay connects to the client's socket. When two sockets connect to each other, TCP makes one connection of
+        that (simultaneous open).
+        """
         client_socket = _configure_relay_socket(socket.socket())
         client_socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         client_socket.bind(self.listen_address)
         if _start_connecting(client_socket, client_address):
-            # Connecting fails if the client has given up, or if its retransmitted SYN has already got through.
+            # The client is no longer waiting: it has given up, or TCP's own retry has connected it in the meantime.
             client_socket.close()
         else:
             self._relay_to_target(client_socket)
@@ -178,9 +191,10 @@ def _configure_relay_socket(connection: socket.socket) -> socket.socket:
 
 
 def _start_connecting(connection: socket.socket, address: SocketAddress) -> int:
-    """Connects a non-blocking socket. Returns an errno(3) value, or 0 if it is connected or still connecting.
+    """Starts to connect a non-blocking socket. Returns an errno(3) value if that has already failed, or else 0.
 
-    On the loopback interface, the handshake has nearly always succeeded or failed when connect() returns.
+    A result of 0 could mean that the handshake is still going on. On the loopback interface that is rare, so a refused
+    connection is nearly always reported here.
     """
     error_number = connection.connect_ex(address)
     if error_number == errno.EINPROGRESS:
@@ -199,7 +213,7 @@ class RelayNetwork:
         self._pairs_dropping_responses: list[AddressPair] = []
 
     def link_for_pair(self, pair: AddressPair) -> ProxyLink:
-        """Returns the link of an address pair, and creates it on first use."""
+        """Returns the object that holds the faults of one (source, target) direction. Creates it on first use."""
         if pair not in self._links:
             self._links[pair] = ProxyLink(" > ".join(pair))
         return self._links[pair]
@@ -239,7 +253,7 @@ class RelayNetwork:
                 self.link_for_pair(pair).remove_delay(impairment.get("delay", 0.0), impairment.get("jitter", 0.0))
 
     def drop_responses(self, pairs: Iterable[AddressPair], allowed_packets: int) -> None:
-        """Implements `LossyNetwork.drop_responses`. Each chunk of a stream counts as one packet."""
+        """Implements `LossyNetwork.drop_responses`. The proxy sees no packets, so it counts socket reads instead."""
         if self._pairs_dropping_responses:
             raise OSError(errno.EBUSY, "responses are already being dropped")
         self._pairs_dropping_responses = list(pairs)
@@ -256,7 +270,7 @@ class RelayNetwork:
     def reset_connections(self, pairs: Iterable[AddressPair]) -> int:
         reset_count = 0
         for pair in pairs:
-            # The loop ends because `reset_target` removes each stream from `open_streams`. It closes both directions.
+            # `reset_target` closes a whole connection and removes its stream from `open_streams`, so this loop ends.
             while open_streams := self.link_for_pair(pair).open_streams:
                 next(iter(open_streams)).reset_target()
                 reset_count += 1
@@ -267,12 +281,12 @@ class RelayNetwork:
         return {pair: link.blocked_count for pair, link in self._links.items() if link.is_partitioned}
 
     def prepare_relay_port(self, source: str, target: str, port: int) -> int:
-        """Returns the port of the relay to which a program's connect() is redirected.
+        """Returns the local port to which a program's connect() to `target` and `port` must be redirected.
 
-        Raises `OSError` if the real target refuses connections.
+        A relay listens there, and forwards the connection. Raises `OSError` if the real target refuses connections.
 
-        The redirection overwrites the port in the program's memory, and the program may reuse that port or pass it to
-        other nodes. So `port` may itself be the port of a relay, which then stands for that relay's target port.
+        `port` may already be a relay's port. That is because a redirection overwrites the port in the program's memory,
+        where the program may read it again or pass it on to other nodes. Such a port is first translated back.
         """
         port = self._target_ports_by_relay_address.get((target, port), port)
         relay = self._relays.get((source, target, port))

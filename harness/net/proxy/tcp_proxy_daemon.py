@@ -50,7 +50,9 @@ def claim_loopback_subnet() -> tuple[str, socket.socket]:
         subnet_prefix = f"127.0.{subnet_number}"
         reservation = socket.socket(socket.AF_UNIX)
         try:
-            # Binding an abstract Unix socket locks the subnet. Its name has the same scope as the loopback addresses.
+            # This socket name serves as a lock on the subnet, since only one process can bind it. Abstract socket names
+            # belong to a network namespace, so the lock covers exactly the processes that share these loopback
+            # addresses.
             reservation.bind(f"\0splitbrain-{subnet_prefix}")
         except OSError:
             reservation.close()
@@ -133,7 +135,8 @@ class ProxyDaemon(ReapingRpcServer):
     ) -> int:
         """Runs `child_main` in a child process whose connections have the source IP `address`. Returns its pid.
 
-        `on_started(pid, error)` is called once `child_main` has called exec, returned or failed.
+        `on_started(pid, error)` is called later, when `child_main` has executed a program, returned or failed. `error`
+        is a message if it failed, and None otherwise.
         """
         pid, status_socket = fork_with_intercepted_connects(child_main)
         self._existing_addresses.add(address)
@@ -215,7 +218,8 @@ def main() -> int:
             os.kill(os.getpid(), -exit_status)
         return exit_status
     die_with_parent(parent_pid)
-    # The proxy must write to each node's memory. Linux (Yama) allows that only for descendants, so it adopts orphans.
+    # The proxy redirects connections by writing to a node's memory, which Linux's Yama module allows only to the node's
+    # ancestors. A node that daemonizes would stop being a descendant, unless this process adopts it.
     become_subreaper()
     raise_file_limit()
     ProxyDaemon(control_socket, subnet_prefix, open_file_limits).self_test_and_serve()
