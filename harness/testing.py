@@ -48,7 +48,7 @@ POLL_INTERVAL_NS = 20 * MILLISECOND
 FAULT_PHASE_TIMEOUT_SECONDS = 60.0
 # Reads during a fault get a short timeout, because a partitioned node may never respond.
 READ_DURING_FAULT_TIMEOUT_SECONDS = 1.0
-# After a test has started a node, the cluster has this much time to serve a read.
+# After a test has restarted a node, it waits at most this long for a read at that node to succeed.
 RECOVERY_TIMEOUT_SECONDS = 30.0
 RETRY_INTERVAL_SECONDS = 0.1
 # The test decides when its fault ends, so the fault's planned end is a time that is never reached.
@@ -66,7 +66,10 @@ class Unknown(Exception):
 
 
 class Recorder:
-    """Records operations in real-time order. Threads may share a recorder, and each thread counts as one client."""
+    """Records a test's operations as a history for the checker.
+
+    Threads may share a recorder. Each thread appears in the history as a separate client.
+    """
 
     def __init__(self) -> None:
         self.events: list[dict[str, Any]] = []
@@ -82,9 +85,13 @@ class Recorder:
     def call(self, f: str, key: Any = None, value: Any = None) -> Iterator[RecordedCall]:
         """Records an operation that the test performs through its own client library.
 
-        Use it as in `with history.call("read", "x") as call: call.result = client.get("x")`. If the block raises
-        `NotDone`, the operation is recorded as failed. After any other exception, its outcome is recorded as unknown.
-        The exception propagates in both cases.
+        Wrap the operation in the `with` block, and store its result:
+
+            with history.call("read", "x") as call:
+                call.result = client.get("x")
+
+        If the block raises `NotDone` ("had no effect"), the operation is recorded as failed. After any other exception,
+        its outcome is recorded as unknown. The exception propagates in both cases.
         """
         process = getattr(self._thread_state, "process", None)
         if process is None:
@@ -98,7 +105,8 @@ class Recorder:
             self.add(**common_fields, type="fail", value=value, error=str(error))
             raise
         except BaseException as error:
-            # The operation may still be in flight, so the thread continues as a new process, as in Jepsen.
+            # The operation may still take effect later, so it never counts as finished. A client may have only one open
+            # operation, so this thread gets a new client name for its next one, as a crashed process does in Jepsen.
             self._thread_state.process = None
             self.add(**common_fields, type="info", value=value, error=type(error).__name__)
             raise
@@ -224,7 +232,8 @@ class ClusterUnderTest:
     def _submit_and_wait(self, worker: Worker, preferred_node: str, timeout_ns: int) -> Completion:
         future: Future[Completion] = Future()
         self._pending_operations[worker.op_id] = future
-        # The polling thread may have failed just before the future was registered. It would then never resolve it.
+        # Only the thread that polls the cluster completes futures. If it died just before this future was registered,
+        # the wait below would never end, so check for that now.
         self._raise_if_cluster_failed()
         self._cluster.submit(build_request(worker, preferred_node, timeout_ns, timeout_ns))
         return future.result()
@@ -253,9 +262,10 @@ class ClusterUnderTest:
     def fault(self, name: str) -> Iterator[None]:
         """Keeps a fault from `splitbrain list faults` active during a block: `with cluster.fault("isolate-leader"):`.
 
-        The block starts once the fault has taken effect, and ends once the cluster has recovered. Before the heal, all
-        keys that the test has used are read at every node, because a wrong response usually comes from a node that the
-        test itself would no longer contact.
+        The block starts once the fault has taken effect, and ends once the cluster has recovered.
+
+        Just before the fault is healed, every key that the test has used is read at every node. Those reads catch wrong
+        responses that the test would miss, for example from an isolated old leader that it no longer contacts.
         """
         fault = self._build_fault(name)
         self._cluster.inject(fault)
@@ -268,7 +278,8 @@ class ClusterUnderTest:
             self._cluster.heal(fault.id)
             self._active_faults.discard(fault.id)
             self._await_fault_phase(fault.id, FaultPhase.HEAL_CONFIRMED, f"the cluster did not recover from {fault.id}")
-        # Resume recording the nodes' file system calls, because a crash or a power cut may have stopped that recording.
+        # Tests can stop a node at a chosen file system call, which requires recording those calls. A fault that crashed
+        # a node or cut its power may have stopped the recording, so start it again.
         self.record_crash_points()
 
     def _build_fault(self, name: str) -> Fault:
@@ -287,8 +298,8 @@ class ClusterUnderTest:
         if unsupported := self._cluster.check_fault_support(fault_type):
             raise ClusterError(f"{fault_type} faults do not work here: {unsupported.reason}")
         variant = variant or policy.variants[0]
-        # Some faults intercept the nodes' file system calls, which must be enabled when the cluster starts.
-        # `check_fault_support` does not test for that.
+        # Some faults, such as power cuts, work by intercepting the nodes' file system calls. The test must have asked
+        # for that before the cluster started. `check_fault_support` above does not check this, so check it here.
         if _needs_disk_interception(fault_type, variant) and self._cluster.context.optional_disks is None:
             raise UsageError(
                 f"the fault {name!r} must intercept the nodes' file system calls:"
@@ -320,9 +331,10 @@ class ClusterUnderTest:
             list(executor.map(read_keys_until_first_error, self.nodes))
 
     def record_crash_points(self) -> None:
-        """Starts to record each node's crash points: the file system calls at which a test can stop the node.
+        """Starts to record each node's file system calls, so that a test can choose one at which to crash the node.
 
-        The nodes' syncs are recorded too. Does nothing unless the cluster intercepts file system calls.
+        These calls are the node's "crash points". Syncs are recorded too. Does nothing unless the cluster was started
+        with interception of file system calls.
         """
         if self._cluster.context.optional_disks is not None:
             for node in self._observed_nodes.values():
@@ -341,8 +353,9 @@ class ClusterUnderTest:
     def _await_recovery(self, node: str) -> None:
         """Waits until a read succeeds at a node that was just started.
 
-        Returns at once if a fault is active, or if any node is down or blocked at a crash point, because reads may then
-        fail. The read uses a key that no test writes, so it cannot make the history invalid.
+        Does not wait if reads may rightly fail: while a fault is active, or while any node is down or has been stopped
+        at a file system call. The read is recorded in the history, but it uses a key that no test writes, so it cannot
+        cause a violation.
         """
         __tracebackhide__ = True
         if self._active_faults or not all(observed.is_undisturbed for observed in self._observed_nodes.values()):

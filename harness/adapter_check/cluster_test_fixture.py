@@ -25,9 +25,11 @@ OPERATION_TIMEOUT_SECONDS = 5.0
 PROBE_TIMEOUT_SECONDS = 1.0
 REPLICATION_TIMEOUT_SECONDS = 5.0  # A healthy store replicates an update to all nodes well within this time.
 POLL_INTERVAL_SECONDS = 0.05
-# The checks count packets with a rule of the form "drop after N packets". With this large N, nothing is dropped.
+# To count packets, the checks reuse the network's rule "drop everything after N packets", because that rule keeps a
+# packet count. This N is so large that nothing is dropped.
 ALLOW_ALL_PACKETS = 10_000
-# Generated test values start here, so that they never equal the small constants that the checks write.
+# Generated test values start here. The checks also write fixed values such as 1 and 2, and must be able to tell the two
+# kinds apart.
 FIRST_UNIQUE_VALUE = 100
 
 KeyedOperation = tuple[str, str, Any]
@@ -76,7 +78,7 @@ class ClientResult(msgspec.Struct, frozen=True):
 
 
 class NoResponseError(Exception):
-    """An operation that a check depends on did not succeed, so the check has no result."""
+    """A check cannot go on, because an operation that it needs, such as an initial write, failed or timed out."""
 
     def __init__(self, method: str, error: str | None, value: Any = None) -> None:
         super().__init__(error)
@@ -96,16 +98,18 @@ class CheckFixture:
         self.cluster = cluster
         self.capabilities = cluster.adapter.capabilities
         self.nodes = cluster.node_ids
-        # Each node has its own group of clients. The checks give two of these groups a special role:
-        # - The clients of the node `home` send most operations. The checks drop the responses to these clients.
-        # - The clients of the node `witness` lose no packets. They read what really happened in the store.
+        # One client process runs for each node. The checks give the clients of two nodes a special role:
+        # - The clients of the node `home` are under test. They send most operations, and the checks drop their
+        #   responses.
+        # - The clients of the node `witness` lose no packets, so they can read what really happened in the store.
         # In a cluster of one node, `home` and `witness` are the same node.
         self.home = self.nodes[0]
         self.has_witness = len(self.nodes) > 1
         self.witness = self.nodes[1] if self.has_witness else self.home
         self._cancelled = cancelled
         self._counter = itertools.count(1)
-        # These are the keys that transactions have used as lists rather than as registers.
+        # A transaction's read step does not say whether it reads a list or a register. To tell, the fixture remembers
+        # which keys transactions have used as lists.
         self._list_keys: set[str] = set()
         worker_count = CLIENTS_PER_NODE * len(self.nodes)
         self._idle_workers = {
@@ -120,19 +124,20 @@ class CheckFixture:
         return {method.replace("-", "_") for method in methods} <= set(self.capabilities.methods)
 
     def scale_timeout(self, seconds: float) -> float:
-        """Returns a timeout that is lengthened for a store with a large `time_scale`."""
+        """Lengthens a timeout for a slow store, by the factor that its adapter declares as `time_scale`."""
         return seconds * max(1.0, self.capabilities.time_scale)
 
     @property
     def read_update_pairs(self) -> list[tuple[str, str]]:
-        """The pairs (read method, update method) that the adapter implements, for registers and for lists."""
+        """The method pairs that the adapter implements, out of ("read", "write") and ("elements", "append")."""
         return [pair for pair in (("read", "write"), ("elements", "append")) if self.has_methods(*pair)]
 
     @cached_property
     def supported_transaction_updates(self) -> frozenset[str]:
-        """The kinds of update that work inside the adapter's transactions: "append", "w" (write) or both.
+        """Which update steps the adapter's transactions support: "append", "w" (write) or both.
 
-        Raises `NoResponseError` if the adapter has transactions, but neither update succeeds.
+        Finds out by running a transaction of each kind. The set is empty if the adapter has no transactions. Raises
+        `NoResponseError` if it has transactions, but both kinds fail.
         """
         if not self.has_methods("transact"):
             return frozenset()
@@ -195,10 +200,13 @@ class CheckFixture:
         return op_id
 
     def start_without_redirects(self, f: str, key: str, value: Any, *, home: str, seconds: float) -> str:
-        """Starts an update that the client will not retry at another node if the adapter raises `NotDone`.
+        """Starts an update that is not retried at another node if the adapter raises `NotDone` ("had no effect").
 
-        `NotDone` claims that the update had no effect. Without retries, any effect disproves that claim. In a sharded
-        store, the update goes directly to the node that serves its key.
+        This lets a check test whether `NotDone` was true. If the update takes effect anyway, no retry can be the cause,
+        so the adapter was wrong.
+
+        In a sharded store, a node may refuse keys that it does not own. So the update goes directly to the node to
+        which an earlier read of its key was redirected.
         """
         serving_node = self._serving_node_by_key.get(key)
         return self.start_operation(
@@ -242,10 +250,10 @@ class CheckFixture:
         return [self.await_result(op_id) for op_id in op_ids]
 
     def read_as_witness(self, reads: Sequence[KeyedOperation]) -> list[Any]:
-        """Reads keys through observer clients whose packets are never dropped, and returns the values.
+        """Returns the values that the store really holds, by reading through clients whose packets are never dropped.
 
-        The reads run concurrently. A read that fails is repeated alone, because a busy store may have rejected it.
-        Raises `NoResponseError` if that read fails again.
+        The reads run concurrently. A busy store may reject some of them, so each failed read is then repeated on its
+        own. Raises `NoResponseError` if it fails again.
         """
         values = []
         for (f, key, value), result in zip(reads, self.run_concurrently(reads, home=self.witness), strict=True):
@@ -361,9 +369,9 @@ class CheckFixture:
         return {node: count for node, link in zip(self.nodes, links, strict=True) if (count := packet_counts.get(link))}
 
     def sends_no_request(self, f: str, value: Any = None, *, key: str | None = None, home: str | None = None) -> bool:
-        """Runs an operation, and returns True if the adapter sent no packet to any node.
+        """Runs an operation, and returns True if the adapter handled it without sending a packet to any node.
 
-        In that case, the operation's result cannot have come from the store.
+        That exposes an adapter that responds from a cache, for example, instead of asking the store.
         """
         if self.network is None:
             return False

@@ -18,11 +18,13 @@ from splitbrain.harness.adapter_check.cluster_test_fixture import CheckFixture, 
 from splitbrain.harness.adapter_check.findings import FindingCollector
 from splitbrain.harness.adapters.validate_operation_results import ACCOUNTS, OPENING_BALANCE
 
-MAX_QUEUE_LENGTH = 10  # The limit ends the draining of a broken queue that never becomes empty.
+# The check reads a queue by dequeuing until it is empty. A broken queue may never become empty, so the check stops
+# after this many elements.
+MAX_QUEUE_LENGTH = 10
 MAX_WARM_UP_ROUNDS = 5
 MAX_SETUP_STEPS = 2
-# When a check expects the store to refuse an operation, it uses this short timeout. The client may keep retrying a
-# refused operation until the timeout expires.
+# This short timeout is for operations that the store is expected to refuse. The client may keep retrying such an
+# operation until the timeout expires, so a long timeout would only waste time.
 EXPECTED_REFUSAL_TIMEOUT_SECONDS = 1.0
 PUT_FOR_TAKE = {"dequeue": "enqueue", "pop": "push"}
 RELEASE_FOR_ACQUIRE = {"acquire": "release", "acquire-again": "release-again", "acquire-fenced": "release-fenced"}
@@ -75,7 +77,8 @@ class PreparedUpdate(msgspec.Struct, frozen=True):
 def list_test_updates(marker: int) -> Iterator[UpdateProbe]:
     """Yields one test update for each kind of update: write, compare-and-set, append, and so on.
 
-    `marker` is the unique value that the updates write. With a `marker` of 0, the counter update adds nothing.
+    The updates write the number `marker`, so a reader that finds this number knows that an update took effect. A
+    `marker` of 0 is for callers that only need some update to send: the counter increment then adds 0.
     """
 
     def count_markers(result: Any) -> int:
@@ -117,8 +120,9 @@ def list_test_updates(marker: int) -> Iterator[UpdateProbe]:
         yield UpdateProbe(
             release, holder, acquire, lambda is_held: not is_held, ((acquire, holder),), reader_value=rival
         )
-    # A lock with a fencing token can be released only by the client that acquired it. So the observing client cannot
-    # undo this acquisition. Nor can it acquire the lock for another client, so the release is not tested.
+    # A lock with a fencing token can be released only by the client that acquired it. That has two consequences. First,
+    # this test update has no `undo`, because a different client would have to run it. Second, there is no test update
+    # for releasing such a lock, because its setup (the acquisition) would also run on a different client.
     yield UpdateProbe("acquire-fenced", None, "acquire-fenced", int)
 
 
@@ -148,9 +152,9 @@ def warm_up_connections(fixture: CheckFixture, client_count: int, home: str) -> 
 def set_up_keys_for_test_updates(
     fixture: CheckFixture, collector: FindingCollector, names: Collection[str] = ()
 ) -> list[PreparedUpdate]:
-    """Creates a key for each test update, and writes the value that the update requires, such as a queue element.
+    """Prepares a new key for each test update, so that the update can succeed. For example, a dequeue needs an element.
 
-    If `names` is given, only those updates are included. Skips updates whose adapter methods are missing or already
+    If `names` is given, only those updates are prepared. Skips updates whose adapter methods are missing or already
     known to be wrong. Raises `NoResponseError` if a setup operation fails.
     """
     updates = [
@@ -172,10 +176,10 @@ def set_up_keys_for_test_updates(
 
 
 def count_times_updates_applied(fixture: CheckFixture, updates: Sequence[PreparedUpdate]) -> list[int]:
-    """Returns how many times each update has taken effect, by reading its key through a client without faults.
+    """Returns how many times each update has taken effect, by reading its key through a client that loses no packets.
 
-    Queues and locks can be read only by changing them, so they are restored afterwards. Raises `NoResponseError` if a
-    read fails.
+    Queues and locks have no plain read. So a queue is emptied and then refilled, and a lock is tested by acquiring it
+    and then releasing it. Raises `NoResponseError` if a read fails.
     """
     readable = [update for update in updates if update.probe.reader not in {*PUT_FOR_TAKE, *RELEASE_FOR_ACQUIRE}]
     values = fixture.read_as_witness(

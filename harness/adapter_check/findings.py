@@ -1,7 +1,8 @@
 """The findings of the adapter check: which method is wrong, what is wrong with it, and how to fix it.
 
-An adapter counts as wrong only if no behaviour of the store can explain a finding. If a buggy store could have caused
-the finding too, it is a warning that names both explanations. The run then goes ahead and checks the store.
+Some symptoms, such as a stale read, can come from a bug in the adapter or from a bug in the store. Such a finding is
+only a warning that names both explanations, and the test of the store still goes ahead. The adapter is declared wrong
+only if no behaviour of the store can explain the finding.
 """
 
 from __future__ import annotations
@@ -53,9 +54,10 @@ class FindingCollector:
         self.failover_seconds: float | None = None
 
     def add_finding(self, method: str, problem: str, advice: str, store_explanation: str | None = None) -> None:
-        """Records that an adapter method is wrong.
+        """Records that an adapter method has misbehaved.
 
-        `store_explanation` describes a bug of the store that could also be the cause. It makes the finding a warning.
+        If a bug in the store could cause the same symptom, describe that bug in `store_explanation`. The finding is
+        then only a warning, because the adapter may be correct.
         """
         method = method.replace("-", "_")
         if not self.has_finding_for(method):

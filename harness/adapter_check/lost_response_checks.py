@@ -1,8 +1,12 @@
-"""Checks what an adapter reports for operations whose response is lost. Every verdict on a store depends on that.
+"""Checks what an adapter reports when the store's response to an operation is lost.
 
-The check drops the responses to the clients of one node. The undisturbed clients of a second node, called the witness,
-read whether each update took effect. The witness also undoes the update, so that a hidden retry shows up as a second
-effect.
+The adapter must report "outcome unknown", and must not silently send the update again. Otherwise, the history is wrong,
+and the checker may blame a correct store.
+
+The check drops the responses to the clients of one node. The clients of a second node, called the witness, lose no
+packets, and read whether each update took effect. Writing the same value twice looks like writing it once, so the
+witness also undoes the update, for example by writing the old value back. If the new value then reappears, the update
+was sent again.
 
 A cluster of one node has no witness. The effects are then only read afterwards, and a repeated write goes unnoticed.
 """
@@ -24,16 +28,18 @@ from splitbrain.harness.adapter_check.findings import FindingCollector
 from splitbrain.harness.adapter_check.register_and_list_checks import NO_CACHING_ADVICE
 from splitbrain.harness.adapters.validate_operation_results import format_value
 
-# A test with dropped responses starts with the shortest of these client timeouts. It is repeated with the next one if
-# the clients timed out before the check could observe and undo their updates.
+# These are the timeouts for the clients whose responses are dropped. While those clients wait, a second client must see
+# their updates and undo them. If it is too slow for that, the test is repeated with the next, longer timeout.
 LOST_RESPONSE_TIMEOUTS_SECONDS = (1.0, 2.0, 4.0)
 # The check waits this long to see whether the adapter or its client library silently retries an update.
 HIDDEN_RETRY_WAIT_SECONDS = 1.0
-# The check keeps a client partitioned for this long, so that its library gives up retrying.
+# To rule out retries of an update, the check cuts the client off from the cluster. It keeps the client cut off for this
+# long, so that the client library has given up retrying before the network returns.
 RETRY_EXHAUSTION_SECONDS = 3.0
 RETRANSMISSION_SECONDS = 2.0  # TCP delivers a blocked request within this time after the partition has healed.
 ISOLATED_TIMEOUT_SECONDS = 0.7
-# On a single node, no second client can watch the updates, so the check waits this long for them to take effect.
+# A second node's clients normally watch for each update to take effect. A cluster of one node has no such clients, so
+# the check simply waits this long.
 UNWITNESSED_WAIT_SECONDS = 0.5
 CLIENT_RECOVERY_SECONDS = 10.0
 LATE_ARRIVAL_POLL_SECONDS = 0.2
@@ -50,7 +56,7 @@ USE_NODE_HOST_ADVICE = (
 
 
 class UpdateBatch(NamedTuple):
-    """Updates that the check sends concurrently, and the number of responses to let through before dropping."""
+    """Updates that the check sends at the same time, and how many responses may arrive before the rest is dropped."""
 
     probe_names: Collection[str]
     """The probes in this batch. An empty collection stands for all probes."""
@@ -69,9 +75,10 @@ class LostResponseRun(NamedTuple):
     """Whether the witness undid those updates while their clients were still waiting."""
 
     def effect_count_without_retry(self, update: PreparedUpdate) -> int:
-        """Returns how often a reader should see the update's effect if the adapter did not retry the update.
+        """Returns how often a read should show the update's effect at the end of the test, if nothing was retried.
 
-        The count is 0 if the check has undone the update, and 1 otherwise.
+        Normally the answer is 1. But the check undoes an update where it can, for example by writing the old value
+        back, and then the answer is 0. A higher count means that the update was executed again.
         """
         return 0 if update in self.witnessed and update.probe.undo else 1
 
@@ -89,7 +96,8 @@ def check_lost_responses(fixture: CheckFixture, collector: FindingCollector, *, 
     if not unwitnessed_names:
         return
     updates = set_up_keys_for_test_updates(fixture, collector, unwitnessed_names)
-    # Reconnect first. A TCP reset above also breaks the clients' idle connections, which would fail on their next use.
+    # Reconnect the clients first. The test above may have reset all their TCP connections, including idle ones, and the
+    # next request on such a connection would fail.
     warm_up_connections(fixture, len(updates), fixture.home)
     batches = []
     for update in updates:
@@ -104,8 +112,10 @@ def _check_batches(
 ) -> set[str]:
     """Sends batches of updates, drops their responses, and checks the outcomes that the adapter reports.
 
-    A second client watches for the effect of each update. If that client is too slow, the batch is repeated with a
-    longer timeout. Returns the names of the updates whose effect was not seen while responses were dropped.
+    While the senders wait for their responses, a second client reads whether each update took effect, and undoes it. If
+    the senders time out before that is done, the batch is repeated with a longer timeout.
+
+    Returns the names of the updates that the second client never saw take effect.
     """
     unwitnessed_names: set[str] = set()
     for timeout_seconds in LOST_RESPONSE_TIMEOUTS_SECONDS:
@@ -135,9 +145,10 @@ def _evaluate_run(
     *,
     reset_connections: bool,
 ) -> bool:
-    """Compares each update's reported outcome with its real effect, and records a finding if they disagree.
+    """Compares what the adapter reported for each update with what happened in the store, and records mismatches.
 
-    Returns False if the test must be repeated, because the observing client was too slow to undo the updates.
+    Returns False if the test must be repeated. A second client has to undo each update before its sender times out,
+    because a retry is noticed only when an undone effect reappears. False means that this client was too slow.
     """
     was_witness_in_time = run.was_undone_in_time
     repeated_names = []
@@ -146,8 +157,10 @@ def _evaluate_run(
     ):
         was_witnessed = update in run.witnessed
         can_be_undone = update.probe.undo is not None
-        # An update counts as applied if its effect is still visible, or if this check has undone the effect. Seeing the
-        # effect once is not enough: a queue may put a delivered element back if the client never acknowledges it.
+        # Decide whether the store executed the update. It did if the effect is visible now. It also did if the check
+        # saw the effect and then undid it on purpose, for example by writing the old value back. An effect that
+        # vanished by itself does not count: a queue may put a delivered element back if the client never acknowledges
+        # it.
         took_effect = count > 0 or (was_witnessed and can_be_undone)
         # Although responses were dropped, the adapter may correctly report a success in two cases:
         # 1. The first request had no effect, and the adapter's library retried it after the connection was reset.
@@ -181,9 +194,10 @@ def _send_and_drop_responses(
     reset_connections: bool,
     block_retries: bool = False,
 ) -> LostResponseRun:
-    """Sends a batch of updates, drops the store's responses, and returns what was observed.
+    """Sends a batch of updates, drops the store's responses, and returns the adapter's results and the effects seen.
 
-    With `block_retries`, the clients are then partitioned from the cluster, so that no retry can reach the store.
+    With `block_retries`, the clients are cut off from the cluster once their updates have taken effect. If the adapter
+    then retries an update, the retry cannot reach the store.
     """
     updates = set_up_keys_for_test_updates(fixture, collector, batch.probe_names)
     warm_up_connections(fixture, len(updates), fixture.home)
@@ -208,10 +222,12 @@ def _send_and_drop_responses(
 def _witness_and_undo_updates(
     fixture: CheckFixture, updates: Sequence[PreparedUpdate], deadline: float
 ) -> tuple[list[PreparedUpdate], bool]:
-    """Watches the updates from a second client, and undoes each one as soon as it takes effect.
+    """Waits for each update to take effect, as read by a second client, and undoes it at once if it can be undone.
 
-    If an undone effect reappears later, the update was executed twice. Returns the updates that took effect, and
-    whether all of them were undone before the deadline.
+    Undoing makes a retry visible. For example, the update writes 100, and this function writes 1 over it. If the key
+    later holds 100 again, the update was executed twice.
+
+    Returns the updates that took effect, and whether all of them were undone before the deadline.
     """
     if not fixture.has_witness:
         fixture.poll_cluster(UNWITNESSED_WAIT_SECONDS)
@@ -235,8 +251,9 @@ def _witness_and_undo_updates(
 def _report_repeated_updates(fixture: CheckFixture, collector: FindingCollector, batch: UpdateBatch) -> None:
     """Reports updates that took effect twice, which usually means that the adapter retries them.
 
-    To find the cause, the updates are sent again while the network blocks all retries. If an update still takes effect
-    twice, the store itself may apply it twice.
+    The other possible cause is that the store applies a single request twice. To tell the two apart, the updates are
+    sent again while the network blocks all retries. If an update still takes effect twice, the finding names the store
+    as a possible cause.
     """
     timeout_seconds = LOST_RESPONSE_TIMEOUTS_SECONDS[0]
     run = _send_and_drop_responses(
@@ -285,9 +302,10 @@ def check_late_responses(fixture: CheckFixture, collector: FindingCollector) -> 
 def _report_read_after_timeout(
     fixture: CheckFixture, collector: FindingCollector, read: str, key: str, result: ClientResult, expected: Any
 ) -> None:
-    """Reports a client that did not recover from a timeout: its next read failed or returned a wrong value.
+    """Reports that a client's first read after a timeout failed or returned a wrong value.
 
-    A second client repeats the read. If that read goes wrong too, the store may be the cause instead of the adapter.
+    Usually the adapter has kept using the connection that timed out. To rule out the store, another client sends the
+    same read. If that read goes wrong too, the finding names the store as a possible cause.
     """
     witness_read = fixture.start_operation(read, key, home=fixture.witness, preferred_node=fixture.home)
     witness_result = fixture.await_result(witness_read)
@@ -307,8 +325,8 @@ def _report_read_after_timeout(
 def check_isolated_clients(fixture: CheckFixture, collector: FindingCollector) -> None:
     """Checks what the adapter reports while its clients are partitioned from all nodes.
 
-    No operation may succeed. The adapter also must not raise `NotDone` ("no effect") for a request that TCP may still
-    deliver after the partition.
+    No operation may succeed. And if a request was already written to a socket, the adapter must report "outcome
+    unknown" instead of `NotDone` ("had no effect"), because TCP may deliver the request after the partition heals.
     """
     updates = set_up_keys_for_test_updates(fixture, collector)
     pairs = collector.pairs_without_findings(fixture.read_update_pairs)
@@ -316,7 +334,8 @@ def check_isolated_clients(fixture: CheckFixture, collector: FindingCollector) -
     reads = [(read, key, None) for read, _, key in registers_and_lists]
     fixture.run_updates_in_order([(update, key, 1) for _, update, key in registers_and_lists], home=fixture.witness)
     warm_up_connections(fixture, len(updates) + len(reads), fixture.home)
-    # Read each key once before the partition. An adapter that caches will return these values during the partition.
+    # Read each key once before the partition, to fill any cache that the adapter has. Such an adapter then gives itself
+    # away by returning these values while it is cut off from all nodes.
     fixture.run_concurrently(reads, home=fixture.home)
     operations = [*reads, *(update.operation for update in updates)]
     with fixture.isolating_clients(fixture.home):
@@ -339,15 +358,17 @@ def check_isolated_clients(fixture: CheckFixture, collector: FindingCollector) -
     refused = [update for update, result in zip(updates, update_results, strict=True) if result.is_not_done]
     _check_refused_updates_never_arrive(fixture, collector, refused)
     if fixture.has_methods("increase"):
-        # Wait until TCP has delivered any blocked counter increment. Some stores share one counter among all keys, so a
-        # late increment could disturb the next check.
+        # A counter increment that the partition has blocked may still be delivered by TCP, so wait for that. Each check
+        # uses new keys, but some stores keep one counter for all keys. A late increment could then change the total
+        # that the next check reads.
         fixture.poll_cluster(RETRANSMISSION_SECONDS)
 
 
 def _report_isolated_read(collector: FindingCollector, read: str, value: Any) -> None:
     """Reports a read that succeeded although its client was partitioned from all nodes.
 
-    The returned value tells whether the adapter bypassed the partition, cached an old value, or hid an error.
+    The key held 1 before the partition, and another client may have written 2 during it. So a result of 2 means that
+    the adapter bypassed the partition, and 1 means that it cached the value. Anything else means that it hid an error.
     """
     problem = f"returns {format_value(value)} although its client was cut off from every node"
     # The value 2 was written only after the partition began. A client that reads 2 must have bypassed the partition.
@@ -362,9 +383,9 @@ def _report_isolated_read(collector: FindingCollector, read: str, value: Any) ->
 def _check_refused_updates_never_arrive(
     fixture: CheckFixture, collector: FindingCollector, refused: list[PreparedUpdate]
 ) -> None:
-    """Reports updates that take effect after a partition heals, although the adapter claimed they had no effect.
+    """Reports updates that the adapter declared failed during a partition, but that take effect once it heals.
 
-    This happens when TCP retransmits a request that the partition had blocked.
+    This happens because TCP keeps retransmitting a blocked request, even after the adapter has given up on it.
     """
     deadline = fixture.now_seconds() + RETRANSMISSION_SECONDS
     while refused and fixture.now_seconds() < deadline:

@@ -79,9 +79,10 @@ def _read_after_recovery(fixture: CheckFixture, read: str, key: str, expected: o
 
 
 def check_local_state_has_written_keys(fixture: CheckFixture, collector: FindingCollector) -> None:
-    """Checks that the adapter's `local_state` method eventually returns the written keys for every node.
+    """Checks that the adapter's `local_state`, which returns one node's copy of the data, shows the written keys.
 
-    A failure produces only a note, because an older adapter may use the name `local_state` for something else.
+    Each node gets some time to catch up. A failure is only noted, and does not fail the adapter. The reason is that an
+    adapter from before this feature may have an unrelated method of the same name.
     """
     keys = {key for _, key, _ in _write_sample_data(fixture)}
     operator = fixture.cluster.context.admin

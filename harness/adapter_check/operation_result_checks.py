@@ -1,6 +1,8 @@
-"""Checks the results of all operations without faults, by running short scripts of operations on one key each.
+"""Checks that each operation of an adapter returns the right result when there are no faults.
 
-docs/systems.md defines the operations. A new operation needs a script here, and a probe in `count_applied_updates.py`.
+The check runs short sequences of operations ("scripts") on one key each, and compares their results with the expected
+ones. docs/systems.md defines the operations. When you add an operation, add a script here, and a test update to
+`count_applied_updates.py`.
 """
 
 from __future__ import annotations
@@ -22,8 +24,9 @@ from splitbrain.harness.adapters.validate_operation_results import ACCOUNTS, OPE
 
 # A work queue must redeliver an unacknowledged message within this time (see docs/workloads.md).
 REDELIVERY_TIMEOUT_SECONDS = 20.0
-# The next three constants stand for a value or an expected result in the test sequences below. Error messages print
-# their text.
+# The next three constants are placeholders in the test sequences below. As an expected result, ANY_SUCCESS accepts
+# every successful result, and REFUSAL requires the store to refuse the operation. As an argument, WITHOUT_ACK makes a
+# client receive a message without acknowledging it. The strings are worded to be printed in error messages.
 ANY_SUCCESS = "anything"
 REFUSAL = "NotDone or False"
 WITHOUT_ACK = "without acknowledgement"
@@ -36,9 +39,10 @@ Script = tuple[tuple[str, Any, Any], ...]
 
 
 def _expect_superset_of(*elements: int) -> ResultPredicate:
-    """Returns a predicate that tests whether a set that was read contains at least these elements.
+    """Returns a predicate that tests whether the result of reading a set contains all of these elements.
 
-    Extra elements are allowed, because some stores keep the elements of all keys in a single set.
+    Extra elements are allowed. Some stores ignore the key and keep a single set, so a read also returns the elements
+    that other tests have added.
     """
     return lambda result, _earlier: set(elements) <= set(result or ())
 
@@ -183,8 +187,10 @@ def _run_script_step(
 ) -> Any:
     """Runs one operation of a test sequence, and returns its result.
 
-    Returns REFUSAL if the store was expected to refuse the operation and did. A read with an unexpected result is
-    repeated for a while, because the result may only be stale.
+    Some steps expect the store to refuse the operation. If it does, the result is the constant REFUSAL.
+
+    A read that returns an unexpected value is repeated for a while, because the node may not have received the latest
+    update yet.
     """
     timeout_seconds = EXPECTED_REFUSAL_TIMEOUT_SECONDS if expected == REFUSAL else OPERATION_TIMEOUT_SECONDS
     result = fixture.run_operation(f, key, value, seconds=timeout_seconds)
@@ -218,5 +224,8 @@ def _matches_expectation(actual: Any, expected: Any, earlier_results: list[Any])
 
 
 def _is_safe_to_repeat(f: str, result: Any) -> bool:
-    """Returns whether an operation has changed nothing: it is a read, or it has found its queue empty."""
+    """Returns whether an operation left the data unchanged, so that the check may run it again.
+
+    That is true of reads, and of a dequeue, pop or receive that found no element.
+    """
     return f.replace("-", "_") in {*READ_OPERATIONS, "peek"} or (f in {*PUT_FOR_TAKE, RECEIVE} and result is None)

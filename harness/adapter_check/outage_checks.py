@@ -23,9 +23,12 @@ from splitbrain.harness.clusters.real_cluster import NodeNotServingError
 # The cluster must elect a leader within this time. An ordinary run uses the same limit.
 ELECTION_TIMEOUT_SECONDS = 10.0
 RECOVERY_TIMEOUT_SECONDS = 15.0  # The cluster must serve reads this soon after a restart or a partition.
-STORE_TIMEOUT_SECONDS = 8.0  # A store reports its own timeout within this time; etcd takes seven seconds.
+# During a partition, clients wait this long for a response. The check needs to see the store's own error responses, and
+# a store may send one only after its internal timeout, which is seven seconds in etcd.
+STORE_TIMEOUT_SECONDS = 8.0
 REQUEST_ARRIVAL_SECONDS = 0.3
-# After the store recovers from a partition, the check watches this long for refused updates that still take effect.
+# An update that the adapter reported as failed during a partition must never take effect. Once the store has recovered,
+# the check keeps reading for this long to see whether such an update appears after all.
 LATE_EFFECT_SECONDS = 2.0
 OUTAGE_POLL_SECONDS = 0.2
 # After a response with one of these HTTP statuses, the operation may still take effect.
@@ -47,7 +50,8 @@ def check_single_leader(fixture: CheckFixture, collector: FindingCollector) -> N
     while True:
         leaders, errors = _poll_leaders(fixture)
         if len(leaders) == 1:
-            # Measuring a failover kills the leader. That needs a second node, and a store whose data survives a kill.
+            # The failover time is measured by killing the leader and restarting it afterwards. So there must be a
+            # second node to take over, and the killed node must keep its data.
             if fixture.capabilities.durable and len(fixture.nodes) > 1:
                 _measure_failover(fixture, collector, leaders[0])
             return
@@ -105,9 +109,10 @@ def _poll_leaders(fixture: CheckFixture) -> tuple[list[str], list[str]]:
 
 
 def check_refusals_during_partition(fixture: CheckFixture, collector: FindingCollector) -> None:
-    """Checks that the adapter does not report a definite failure (`NotDone`) for updates that later take effect.
+    """Checks that an update never takes effect after the adapter has reported it as certainly failed (`NotDone`).
 
-    The updates are sent while the nodes are partitioned from each other, so that the store responds with errors.
+    An adapter may mistake an ambiguous error of the store, such as "request timed out", for a certain failure. To
+    provoke such errors, the updates are sent while the nodes are partitioned from each other.
     """
     refused = [(update, result) for update, result in _send_during_partition(fixture, collector) if result.is_not_done]
     deadline = fixture.now_seconds() + fixture.scale_timeout(RECOVERY_TIMEOUT_SECONDS)
@@ -139,8 +144,8 @@ def _send_during_partition(
 ) -> list[tuple[PreparedUpdate, ClientResult]]:
     """Partitions all nodes from each other, sends test updates through each node's clients, and returns the results.
 
-    After the first requests have arrived, further requests are blocked, but responses still get through. So any effect
-    of an update comes from its first attempt, not from a retry.
+    Shortly after sending, the traffic from clients to nodes is blocked as well, while responses still get through. That
+    keeps retries away from the store. So if an update takes effect, its first request was the cause.
     """
     network = fixture.network
     assert network is not None
@@ -159,7 +164,8 @@ def _send_during_partition(
         network.install_partition(request_links)
         blocked_links += request_links
         results = [fixture.await_result(op_id) for op_id in op_ids]
-        # Reset the connections. Otherwise, TCP would deliver the clients' blocked retries once the partition heals.
+        # A client may have retried its update, and that blocked request is then still in its TCP send buffer. Reset the
+        # connections, so that TCP does not deliver the request once the partition heals.
         network.reset_connections([link for home in fixture.nodes for link in fixture.response_links(home)])
     finally:
         network.heal_partition(blocked_links)
@@ -171,7 +177,7 @@ def check_restart_of_all_nodes(fixture: CheckFixture, collector: FindingCollecto
     updates = set_up_keys_for_test_updates(fixture, collector) if fixture.capabilities.durable else []
     fixture.run_updates_in_order([update.operation for update in updates], home=fixture.home)
     deadline = fixture.now_seconds() + REPLICATION_TIMEOUT_SECONDS
-    # The node that is read may lag behind, so the updates get some time to become visible.
+    # Wait until the updates are visible before killing the nodes. The node that serves the reads may lag behind.
     while (counts := count_times_updates_applied(fixture, updates)) != [1] * len(
         updates
     ) and fixture.now_seconds() < deadline:
@@ -194,7 +200,10 @@ def check_restart_of_all_nodes(fixture: CheckFixture, collector: FindingCollecto
 
 
 def _check_updates_survived(fixture: CheckFixture, collector: FindingCollector, updates: list[PreparedUpdate]) -> None:
-    """Reports an update that stays missing. A restarted store may respond before it has replayed its whole log."""
+    """Reports a finding if an update is lost after all nodes were restarted.
+
+    The reads are repeated for a while, because a restarted store may serve reads before it has replayed its whole log.
+    """
     deadline = fixture.now_seconds() + fixture.scale_timeout(RECOVERY_TIMEOUT_SECONDS)
     missing = updates
     last_error: NoResponseError | None = None

@@ -24,7 +24,9 @@ from splitbrain.harness.adapter_check.findings import FindingCollector
 from splitbrain.harness.adapters.validate_operation_results import format_value
 
 TEST_VALUES = (7, 10, 1_000_003, 4_294_967_311)  # The last value needs more than 32 bits, as values in a long run do.
-RESPONSE_DELAY_SECONDS = 0.3  # All concurrent clients have sent their requests within this time.
+# To make operations overlap, the network holds back their responses for this long. That is enough time for all clients
+# to send their requests.
+RESPONSE_DELAY_SECONDS = 0.3
 CONCURRENT_CLIENT_COUNT = 6
 
 NO_SHARED_STATE_ADVICE = (
@@ -33,8 +35,9 @@ NO_SHARED_STATE_ADVICE = (
 NO_CACHING_ADVICE = "Send each read to the node, and do not cache responses"
 STORE_IS_STALE = "the store has lost the write or returns a stale state"
 STORE_HAS_CONCURRENCY_BUG = "the store mishandles concurrent clients"
-# CONNECTION_ERROR matches the errors of a refused or closed connection, which an overloaded store may cause. Such an
-# error reaches the client even while the check drops the store's responses.
+# While the check holds back all responses, no operation should be able to end. If one fails anyway, the check suspects
+# the adapter. CONNECTION_ERROR matches the exceptions to that rule: an overloaded store may refuse or close a
+# connection, and the client notices that even while responses are held back.
 CONNECTION_ERROR = re.compile(r"connect-failed|broken: (Connection|BrokenPipe|RemoteDisconnected)|\w*ConnectionError")
 
 
@@ -96,8 +99,8 @@ def _report_stale_read(
 ) -> None:
     """Reports a read that keeps returning an old value.
 
-    The adapter is blamed for caching, unless the read contacts a node and a second client gets the same old value from
-    that node. In that case, the store may be the cause.
+    Either the adapter caches results, or the store is stale. The store is named as a possible cause only if the read
+    really sends a request, and a second client gets the same old value from the same node.
     """
     other_home = fixture.witness if home == fixture.home else fixture.home
     other_clients_value = fixture.run_or_raise(read, key, home=other_home, preferred_node=home)
@@ -183,9 +186,10 @@ def check_clients_use_all_nodes(fixture: CheckFixture, collector: FindingCollect
 
 
 def check_concurrent_clients(fixture: CheckFixture, collector: FindingCollector) -> None:
-    """Checks that each of several concurrent clients gets its own response.
+    """Checks that concurrent clients do not get each other's responses, as they may if the adapter shares a connection.
 
-    Clients of different nodes share nothing but the store. If they have the same problem, the store may be its cause.
+    The clients first run in one process, where they share the adapter object. If that shows a problem, the test is
+    repeated with each client in its own process. If the problem remains, the store may be its cause.
     """
     homes_in_one_process = [fixture.home] * CONCURRENT_CLIENT_COUNT
     for read, update in collector.pairs_without_findings(fixture.read_update_pairs):
@@ -211,7 +215,8 @@ def _find_concurrency_problem(
 ) -> ConcurrencyProblem | None:
     """Runs concurrent clients that each write a key and read it back. Returns the first problem, or None.
 
-    Each node has a process that runs clients. `homes` names that node for each client.
+    `homes` has one node name for each client. The client runs in that node's client process, so clients with the same
+    entry share a process.
     """
     keys = [fixture.new_key() for _ in homes]
     updates = [(update, key, value) for value, key in enumerate(keys, start=1)]
@@ -224,7 +229,8 @@ def _find_concurrency_problem(
             continue
         if fixture.read_until_equal(read, key, expected, home=fixture.home) != expected:
             return ConcurrencyProblem(update, "mixes up concurrent clients: one of them changed the value of another")
-        # An empty result may just be a stale read. Any other wrong value must come from another client's key.
+        # Each key is written only once. So a stale read can only return an empty result, which is tolerated here. Any
+        # other wrong value must be the response to another client's read.
         if read_result.value:
             return ConcurrencyProblem(read, "mixes up concurrent clients: one of them got the response of another")
     failures = [operation for operation in (*writes, *reads) if not operation.result.is_ok]
@@ -234,12 +240,14 @@ def _find_concurrency_problem(
 def _find_unexplained_failure(
     failures: Sequence[DelayedOperation], collector: FindingCollector
 ) -> ConcurrencyProblem | None:
-    """Returns a failure of concurrent operations that points to a bug in the adapter, or None.
+    """Looks through the failures of concurrent operations for one that suggests a bug in the adapter, and returns it.
 
-    Two kinds of failure are suspicious. If an operation fails before any response can arrive, the error comes from the
-    client. If an operation times out, another client may have taken its response.
+    Two kinds of failure are suspicious:
+    - The operation failed while the network was still holding back all responses. The error then cannot be the store's
+      response, so it arose in the client.
+    - The operation timed out. Another client may have read its response from a shared connection.
 
-    Other failures only produce a note, because a busy store may reject requests ("database is locked").
+    For other failures, adds a note and returns None, because a busy store may reject requests ("database is locked").
     """
     problem = "fails if several clients send requests at the same time"
     for method, result, ended_early in failures:
@@ -260,9 +268,10 @@ def _find_unexplained_failure(
 def _run_with_delayed_responses(
     fixture: CheckFixture, operations: Sequence[KeyedOperation], homes: Sequence[str]
 ) -> list[DelayedOperation]:
-    """Runs operations so that they overlap: the network holds back all responses until every request is sent.
+    """Runs operations so that they are all in progress at the same time.
 
-    If this cluster cannot drop packets, the operations are merely started together.
+    To achieve that, the network drops all responses until every request has been sent. TCP then retransmits them. On a
+    cluster that cannot drop packets, the operations are only started together, and may not overlap.
     """
     with fixture.dropping_responses(*homes) if fixture.network else nullcontext():
         op_ids = [

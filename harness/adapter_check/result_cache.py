@@ -30,7 +30,10 @@ from splitbrain.harness.util.files import write_atomically
 
 
 class CacheScope(Enum):
-    """Says which later runs may reuse a cached result of the adapter check. The narrowest scope is listed first."""
+    """Says which later runs may reuse a cached result of the adapter check.
+
+    From narrowest to widest: runs with the same settings, runs with the same number of nodes, or all runs.
+    """
 
     THESE_SETTINGS = auto()
     THIS_NODE_COUNT = auto()
@@ -100,7 +103,10 @@ def _covers_all_revisions(adapter: PreparedAdapter, scope: CacheScope) -> bool:
 
 
 def _add_settings_to_warnings(result: AdapterCheckResult, settings: tuple[str, ...]) -> AdapterCheckResult:
-    """Adds "(seen with --set ...)" to cached warnings, if they were found with other settings than this run uses."""
+    """Tells the user which settings produced the cached warnings, if this run uses different settings.
+
+    Appends "(seen with --set ...)" to each warning, because it may not apply to this run.
+    """
     if set(result.settings) == set(settings):
         return result
     origin = " ".join(f"--set {setting}" for setting in result.settings) or "the default settings"

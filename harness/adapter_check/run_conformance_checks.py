@@ -1,4 +1,7 @@
-"""Runs the steps of the adapter check on clusters of real nodes, and collects the findings that show up twice."""
+"""Runs the adapter check, which tests on real nodes that an adapter reports correctly what the store does.
+
+A step that finds a problem is repeated on a new cluster. The problem is reported only if it occurs again.
+"""
 
 from __future__ import annotations
 
@@ -45,9 +48,11 @@ from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.text import format_count
 from splitbrain.workloads.catalog import WORKLOADS
 
-# `splitbrain try` checks an adapter on this many nodes. Before a run, the check uses the run's number of nodes.
+# `splitbrain try`, which only checks an adapter, starts this many nodes. When the same check runs automatically before
+# a test run, it starts as many nodes as that run will.
 DEFAULT_NODE_COUNT = 3
-# A check step that gets no response is tried at least this often, because a busy machine can cause a leader change.
+# If an operation in a check step fails, the step is tried at least this many times. A single failure proves little,
+# because on a busy machine the store may be electing a new leader.
 MIN_STEP_ATTEMPTS = 3
 FIRST_ELECTION_SECONDS = 10.0
 STEP_RETRY_INTERVAL_SECONDS = 0.3
@@ -79,7 +84,7 @@ class ClusterOpener(Protocol):
 
 
 class CheckStep(msgspec.Struct, frozen=True):
-    """One step of the adapter check, and what the adapter and the cluster need to support for it."""
+    """One step of the adapter check, and the conditions under which it runs, such as the adapter methods it needs."""
 
     description: str
     check: CheckFunction
@@ -224,8 +229,8 @@ def run_adapter_check(
     start_cluster = partial(open_cluster, node_ids=node_ids, workers=CLIENTS_PER_NODE * node_count, say=print_message)
     pending_steps = [step for step in steps if node_count >= step.min_nodes]
     all_results: list[ClusterCheckResult] = []
-    # Both dicts map the name of an adapter method to a problem with that method. A problem moves from `seen` to
-    # `confirmed` when a later round of checks finds fault with the same method.
+    # A problem is reported only if it occurs in two rounds of checks. `seen` holds the problems of all rounds so far,
+    # and `confirmed` holds those whose method has failed a second time. Both are keyed by the adapter method's name.
     seen: dict[str, AdapterFinding] = {}
     confirmed: dict[str, AdapterFinding] = {}
     is_complete = False
@@ -234,8 +239,8 @@ def run_adapter_check(
         for round_number in range(MAX_ROUNDS):
             results = _run_round(adapter, start_cluster, print_message, pending_steps, Path(folder, str(round_number)))
             all_results += results
-            # Each round runs on two clusters: one with faults, and one without. If both find a problem in the same
-            # method, keep the finding from the cluster without faults.
+            # A round runs its steps on two clusters: the steps that kill or partition nodes on one, and the rest on the
+            # other. If both report the same adapter method, keep the finding from the undisturbed cluster.
             current = {finding.method: finding for result in results[::-1] for finding in result.collector.findings}
             confirmed |= {method: finding for method, finding in current.items() if method in seen}
             seen |= current
@@ -302,7 +307,8 @@ def _run_on_new_cluster(
     cancelled: Event,
 ) -> ClusterCheckResult:
     folder.mkdir(parents=True)
-    # The cluster must not poll `is_leader` in the background, because the checks count and drop the clients' packets.
+    # Turn off the background polling of `is_leader`, by pretending that the store has no leader. The polls would use
+    # the same network links as the clients, on which the checks count and drop packets.
     capabilities = msgspec.structs.replace(adapter.capabilities, has_leader=False)
     try:
         cluster = start_cluster(adapter=msgspec.structs.replace(adapter, capabilities=capabilities), folder=folder)
@@ -325,7 +331,10 @@ def _run_on_new_cluster(
 
 
 def _save_logs(folder: Path, adapter: PreparedAdapter) -> str:
-    """Copies the logs and other small files of the test clusters into the cache folder, and returns the copy's path."""
+    """Saves the logs of the test clusters, whose own folder is temporary, and returns the folder of the copy.
+
+    Copies all small files into Splitbrain's cache folder.
+    """
     target = cache_folder() / "trials" / f"{adapter.capabilities.name}-{adapter.digest}"
     shutil.rmtree(target, ignore_errors=True)
 
@@ -372,7 +381,8 @@ def _run_steps(
             collector.notes.append(f"{step.description} could not be tried: {error}")
         if len(collector.findings) > earlier_finding_count:
             result.steps_to_repeat.append(step)
-        # After a step without kills or partitions, a leader exists. So the next step need not wait for an election.
+        # Steps retry for `election_seconds` in case the store has no leader yet. This step has finished without killing
+        # or partitioning a node, so a leader exists now, and later steps need no such time.
         if not step.is_disruptive:
             election_seconds = 0.0
     result.is_complete = True
@@ -382,7 +392,8 @@ def _run_steps(
 def _is_step_applicable(fixture: CheckFixture, step: CheckStep, election_seconds: float) -> bool:
     if not fixture.has_methods(*step.required_methods) or (step.needs_network_control and not fixture.network):
         return False
-    # Retry `applies_to`, because it may send operations to the store to learn which transactions are supported.
+    # `applies_to` may send test operations to the store, to learn which transactions it supports. Those fail while
+    # there is no leader, so retry the call.
     return bool(_retry_until_responsive(partial(step.applies_to, fixture), fixture, election_seconds))
 
 

@@ -7,8 +7,9 @@ import threading
 from collections.abc import Callable
 from dataclasses import dataclass
 
-# Each thread keeps its HTTP connections open. An idle thread exits after this short time, so that a call hardly ever
-# reuses a connection that a restart of the node has broken.
+# A thread exits after it has been idle this long, which also discards its keep-alive HTTP connections. The time is
+# short on purpose: a connection that is kept longer may be broken by a restart of the node, and the next call on it
+# would fail.
 IDLE_SECONDS = 0.1
 
 
@@ -76,5 +77,6 @@ class CallThreads:
                     if inbox in self._idle_inboxes:
                         self._idle_inboxes.remove(inbox)
                         return
-                # The wait timed out, but a caller has just taken this thread off the idle list. Wait for that call.
+                # This thread was about to exit for lack of work. But a caller has just picked it from the idle list,
+                # and is about to hand it a call. So wait for that call.
                 call = inbox.get()

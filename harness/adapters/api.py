@@ -46,7 +46,11 @@ class NotDone(Exception):
 
 
 class OutcomeUnknown(Exception):
-    """The operation may have taken effect, and a retry would not clarify that. See `System.deduplicates_retries`."""
+    """The operation may or may not have taken effect, and sending it again would not reveal which.
+
+    Normally, any exception means "outcome unknown". This one also tells the client not to retry, even if the store
+    recognizes retries (`System.deduplicates_retries`).
+    """
 
 
 class RolledBack(NotDone):
@@ -61,7 +65,11 @@ class Unreachable(NotDone):
 
 
 class CasMismatch(NotDone):
-    """`cas` raises this instead of returning False if the store reports the value that it found."""
+    """A compare-and-set failed because the key held the value `found` instead of the expected one.
+
+    An adapter's `cas` can simply return False. If the store says which value it found, raise this to pass that value
+    on.
+    """
 
     def __init__(self, found: object) -> None:
         super().__init__("cas-mismatch", final=True)
@@ -180,8 +188,8 @@ class System:
     result of `prepare`, and metadata of the run: `cluster` (local or docker), `run` (a unique id), `seed` and
     `node_count`. `node_count` is missing while a campaign only inspects the adapter."""
 
-    # The next four attributes are optional and have no default value here. Adapters that were written before these
-    # attributes existed may use the same names for something else.
+    # The next four attributes are optional, and deliberately have no default value here. They were added in a later
+    # release, so an older adapter may already use these names for something else.
     varied: Mapping[str, Sequence[Any]]
     """Settings whose values a chaos run picks at random: {"snapshot_count": (10, 100, 10_000)}."""
     maintenance: Sequence[str]
@@ -195,7 +203,8 @@ class System:
         super().__init_subclass__(**kwargs)
         alias_renamed_members(cls)
 
-    # Hide `__setattr__` from mypy. Otherwise, mypy would accept assignments to misspelled attributes.
+    # Hide `__setattr__` from mypy. If a class defines that method, mypy allows assignments to any attribute name, and
+    # would no longer catch misspelled ones.
     if not TYPE_CHECKING:
 
         def __setattr__(self, name: str, value: object) -> None:
@@ -207,10 +216,11 @@ class System:
         raise NotImplementedError(f"{type(self).__name__} has no method command(node, nodes), which starts a node")
 
     def prepare(self) -> Mapping[str, Any]:
-        """Runs once before the nodes start. Override it to prepare the store version that `--build` selects.
+        """Runs once before the nodes start. Override it to download or build the store, for example.
 
-        `self.build` holds that option's value. The returned dict is added to `settings`. Its key `facts` may hold
-        metadata that is stored with the run, such as `digest` and `revision`.
+        `self.build` holds the store version that the user chose with `--build`. The returned dict is added to
+        `settings`. Under the key `facts`, it may hold a dict of metadata to save with the run, such as `digest` and
+        `revision`.
         """
         return {}
 
@@ -295,9 +305,10 @@ class HttpResponse:
 
 
 class _OperationTrace:
-    """Records the requests of one operation.
+    """What one operation has done on the network: the last address, whether it sent a request, and the last response.
 
-    A context variable holds the trace, because `async` methods run in another thread than their client.
+    The current trace is kept in a context variable. A thread-local variable would not work, because an adapter's
+    `async` methods run in the event loop's thread, and not in the thread of the client that started the operation.
     """
 
     def __init__(self, address: str) -> None:
@@ -312,12 +323,18 @@ _current_trace: ContextVar[_OperationTrace | None] = ContextVar("operation", def
 
 
 def begin_operation(address: str = "") -> None:
-    """Starts tracing a new operation of this thread. `address` is the HOST:PORT that its open connection leads to."""
+    """Starts to record which address this thread's next operation contacts, and which HTTP responses it gets.
+
+    If the operation will reuse an open connection, `address` is the HOST:PORT of that connection.
+    """
     _current_trace.set(_OperationTrace(address))
 
 
 def record_connect_event(event: str, arguments: tuple[Any, ...]) -> None:
-    """Records the address to which a client library connects during an operation. This is a hook for `sys.audit`."""
+    """Notes which address the current operation connects to, even if a third-party client library opens the socket.
+
+    This function is installed as an audit hook, so Python calls it for every `socket.connect`.
+    """
     if event == "socket.connect" and (trace := _current_trace.get()) and isinstance(arguments[1], tuple):
         trace.last_address = "{}:{}".format(*arguments[1])
 
@@ -347,9 +364,9 @@ def ignored_error_status() -> int:
 
 
 def unchecked_error_status() -> int:
-    """Returns the last HTTP status if it is 300 or above and the adapter never checked it. Otherwise returns 0.
+    """Returns the status of the last HTTP response if it is 300 or above and the adapter never looked at the status.
 
-    Reading only the response's body does not count as checking the status.
+    Otherwise returns 0. An adapter that reads only the body may mistake an error response for a result.
     """
     trace = _current_trace.get()
     if trace and trace.last_response and not trace.last_response.was_status_read and trace.last_status >= 300:
@@ -381,9 +398,11 @@ def http_request(
     try:
         connection = idle_connections.pop(address, None) or HttpConnection(*address, node.seconds)
     except OSError as error:
-        # `Unreachable` claims that the operation sent nothing. That claim is unsafe if an earlier request was sent. It
-        # is also unsafe without a trace: this is then a helper thread of the adapter, and other threads may have sent
-        # requests.
+        # `Unreachable` promises that the whole operation has sent nothing, and so had no effect. Raise the original
+        # error instead if that is not certain:
+        # - The operation has already sent an earlier request.
+        # - There is no record of the operation's requests (`trace` is None). That happens in a thread that the adapter
+        #   has started itself, and the operation's other threads may have sent requests.
         if trace is None or trace.has_sent_request:
             raise
         raise Unreachable("connect-failed") from error

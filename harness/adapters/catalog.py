@@ -162,7 +162,8 @@ class PreparedAdapter(msgspec.Struct, frozen=True):
     def with_settings(self, **settings: Any) -> PreparedAdapter:
         """Returns a copy of this adapter with additional settings.
 
-        If the run upgrades nodes to a second build, the adapter of that build gets the settings too.
+        An upgrade test has a second adapter (`other_build`) for the other version of the store. It gets the settings
+        too.
         """
         choice = msgspec.structs.replace(self.choice, settings={**self.choice.settings, **settings})
         other_build = self.other_build.with_settings(**settings) if self.other_build else None
@@ -269,8 +270,9 @@ def compute_store_digest(
     choice, loaded = _load_and_build(adapter_name, choice, print_message, is_image_build=bool(image_id))
     if image_id:
         return _hash_files(loaded.sources, image_id)
-    # The part of the digest after "+" covers untracked files. It is left out, because this campaign may write its log
-    # into such a file.
+    # The hash of the store's sources has the form "TRACKED+UNTRACKED", for the files that git does and does not track.
+    # Use only the first part. The campaign may write its log to an untracked file in the store's repository, and that
+    # must not look like a change to the store.
     tracked_digest = str(loaded.settings.get("facts", {}).get("digest", "")).partition("+")[0]
     choice = msgspec.structs.replace(choice, settings={"run": "digest", "workloads": [], **loaded.settings})
     return _hash_files(
@@ -342,7 +344,8 @@ def _load_and_build(
     if adapter_name == BUILTIN:
         return choice, load_and_prepare(choice)  # The built-in adapter is trusted, so it may run in this process.
     add_sbin_to_path()
-    # Hide `--build` from the adapter if it names a container image or the default build. The harness handles those two.
+    # An adapter reads `--build` to choose a version of the store. It has nothing to choose if the option names the
+    # default build, or a container image, which the harness starts by itself. In those cases, the adapter gets "".
     build = "" if is_image_build or choice.build == DEFAULT_BUILD else choice.build
     choice = msgspec.structs.replace(
         choice, build=build, libraries=install_adapter_libraries(Path(choice.file), print_message)
@@ -360,7 +363,10 @@ def _load_and_build(
 
 
 def _require_build_support(adapter_name: str, build: str, loaded: LoadResult) -> None:
-    """Raises `UsageError` if the adapter's code ignores `--build`, because the run would test another build."""
+    """Raises `UsageError` if the user has passed `--build`, but the adapter's code never reads that option.
+
+    The run would otherwise test the default version of the store, while the user believes that it tests another one.
+    """
     attribute = ".source" if loaded.capabilities.repository and build.startswith("git:") else ".build"
     if not any(attribute.encode() in Path(source).read_bytes() for source in loaded.sources):
         raise UsageError(f"the adapter {adapter_name} has no build {build!r}: it never reads self{attribute}")

@@ -67,15 +67,15 @@ class NodeLocation(msgspec.Struct, frozen=True):
 
 
 class WorkerPipe(msgspec.Struct, tag="pipe"):
-    """The message that carries the file descriptor from which a worker reads its requests."""
+    """The message that hands a client process the pipe on which one client (`worker`) will receive its operations."""
 
     worker: int
 
 
 class ClientStart(msgspec.Struct, tag="start"):
-    """The message that tells a client process to load the adapter and start.
+    """The message that tells a client process to load the adapter and start its clients.
 
-    The harness sends it after it has passed the request pipes of all workers to the process.
+    Each client receives its operations on a pipe. The harness sends all those pipes (`WorkerPipe`) before this message.
     """
 
     choice: AdapterChoice

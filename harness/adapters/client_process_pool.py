@@ -188,7 +188,8 @@ def _open_pipe() -> tuple[FileIO, FileIO]:
 def describe_exit_status(status: int | None) -> str:
     """Formats an exit status as text, such as "SIGSEGV" or "exit 1".
 
-    A status such as 245 also counts as a signal, because a wrapper process exits with its child's -11 modulo 256.
+    Death by signal 11 normally has the status -11. If a wrapper process passes that status on as its own exit code, it
+    becomes 245 (-11 modulo 256). Both forms are recognized.
     """
     signal_number = -(status or 0) % 256
     if signal.SIGHUP < signal_number <= signal.SIGSYS:
@@ -197,7 +198,7 @@ def describe_exit_status(status: int | None) -> str:
 
 
 class ClientProcesses:
-    """The client processes of one run, one for each node. Workers are assigned to the processes round-robin."""
+    """The processes that run the adapter's code, one for each node. The run's clients are spread evenly over them."""
 
     def __init__(
         self,
@@ -243,7 +244,7 @@ class ClientProcesses:
     def call_adapter(self, node: str, method: str, *arguments: Any, seconds: float, **flags: bool) -> Any:
         """Calls an adapter method in the client process of `node`, and returns the result. Raises `AdapterError`.
 
-        `flags` set the boolean fields of the `AdapterCall` message.
+        `flags` may be `other` and `first_start`, which `AdapterCall` describes.
         """
         return self._processes[node].call_adapter(method, arguments, seconds, **flags)
 

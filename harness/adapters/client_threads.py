@@ -55,12 +55,13 @@ if TYPE_CHECKING:
 # A client backs off exponentially after each round in which every node has refused its operation.
 FIRST_BACKOFF_SECONDS = 0.04
 MAX_BACKOFF_SECONDS = 0.2
-# The clients of one process share a record of which nodes have just failed. Without it, they would retry the same nodes
-# hundreds of times a second during an outage.
-# - After a failed connection, retries skip the node for UNREACHABLE_SECONDS.
-# - After a node refuses a request (`NotDone`), retries skip it for REFUSAL_SECONDS. This applies only once an operation
-#   has tried every node. The time is short, because some bugs show only in a new leader's first milliseconds.
-# The first attempt of an operation ignores this record.
+# The clients of one process share a record of which nodes have just failed, and their retries skip those nodes. Without
+# it, they would retry the same nodes hundreds of times a second during an outage. The first attempt of an operation is
+# not a retry, so it never skips a node.
+# - A node that could not be connected to is skipped for UNREACHABLE_SECONDS.
+# - A node that has refused a request (`NotDone`) is skipped for REFUSAL_SECONDS, but only by operations that have
+#   already tried every node. The time is short because that node may become the leader at any moment, and some bugs
+#   show only if requests reach a new leader in its first milliseconds.
 UNREACHABLE_SECONDS = 0.1
 REFUSAL_SECONDS = 0.03
 GRACE_SECONDS = 0.25  # An adapter method counts as hung if it has not returned this long after its deadline.
@@ -147,8 +148,8 @@ class ClientGroup:
         positions = []
         entry = error.__traceback__
         while entry is not None:
-            # Avoid `tb_frame` here. Each access to it raises an audit event, which runs our `sys.audit` hook and is
-            # slow.
+            # Build the cache key without reading `tb_frame`. Python reports each read of that attribute to the audit
+            # hooks, and this process has installed one, which makes the read slow.
             positions.append((entry.tb_lineno, entry.tb_lasti))
             entry = entry.tb_next
         key = tuple(positions)
@@ -165,7 +166,8 @@ class ClientGroup:
         if not is_programming_error(error):
             return None
         location = locate_error(error, self._adapter_file)
-        # An error in the harness's own call, outside the adapter, means that the method has a wrong signature.
+        # If the error was raised at the harness's line that calls the method, the method never started: its parameters
+        # do not fit the call. Point the user to the method's definition instead.
         if location.startswith(CALLER_LOCATIONS):
             location = f"{locate_method(getattr(self.system, method, None))}, in {method}"
         if location not in self._logged_error_locations:
@@ -174,7 +176,11 @@ class ClientGroup:
         return f"{_truncate_error(f'{type(error).__name__}: {error}')} ({location})"
 
     def locate_hung_client(self, thread_id: int) -> str:
-        """Returns the line of the adapter at which a client hangs, or "" if the last stack dump is too recent."""
+        """Returns the line of the adapter at which a client hangs.
+
+        Finding it requires a stack dump, which briefly stops all threads. So this returns "" if a dump was taken
+        recently.
+        """
         now = time.monotonic()
         if now < self._last_stack_dump_at + STACK_DUMP_INTERVAL_SECONDS:
             return ""
@@ -191,13 +197,13 @@ class ClientGroup:
         return matches[0] if len(matches) == 1 else None
 
     def record_attempt(self, node_name: str, attempt: OperationAttempt, *, is_read: bool) -> None:
-        """Remembers whether a node has refused an attempt."""
+        """Remembers whether a node was unreachable or refused a request, so that retries can skip it for a moment."""
         now = time.monotonic()
         self._unreachable_until[node_name] = now + UNREACHABLE_SECONDS if attempt.error == CONNECT_FAILED else 0.0
         self._refuses_until[is_read][node_name] = now + REFUSAL_SECONDS if _was_refused(attempt) else 0.0
 
     def recently_refusing_nodes(self, *, is_read: bool) -> set[str]:
-        """Returns the nodes that refused a request in the last REFUSAL_SECONDS. `is_read` selects reads or updates."""
+        """Returns the nodes that refused a read (if `is_read`) or an update (otherwise) in the last REFUSAL_SECONDS."""
         now = time.monotonic()
         return {name for name, until in self._refuses_until[is_read].items() if until > now}
 
@@ -230,7 +236,8 @@ class AdapterClient:
         self.overdue_at = math.inf  # At this value of time.monotonic(), the current operation is abandoned.
         self._group = group
         self._connections: dict[str, Any] = {}
-        # A client library may look for the leader itself, so a node's connection can lead to another node's address.
+        # This dict maps a node's name to the address that its connection really leads to. The two can differ: a client
+        # library that is asked to connect to one node may look up the leader and connect there instead.
         self._connection_addresses: dict[str, str] = {}
         self._current_request: OperationRequest | None = None
         self._current_node = ""
@@ -288,12 +295,15 @@ class AdapterClient:
             self._group.on_completion(Completion(request.worker, request.op, unreadable, self._total_backoff_ns))
 
     def _run_attempts_with_prefix(self, request: OperationRequest) -> list[OperationAttempt]:
-        """Runs an operation with a prefix in front of its keys. The store sees the prefix, but the history does not."""
+        """Runs an operation after adding this run's prefix, if it has one, to the operation's keys.
+
+        The prefix keeps the run apart from data that earlier runs left in the same store. The history omits the prefix.
+        """
         prefix = self._group.prefix
         if not prefix:
             return self._run_attempts(request)
         # Add the prefix to the operation id too. The id contains the client's name, which stores use to recognize
-        # retries and lock holders.
+        # retries and lock holders. Without the prefix, they would confuse this client with one from an earlier run.
         prefixed = msgspec.structs.replace(request, op=prefix + request.op, key=f"{prefix}{request.key}")
         if request.f != "transact":
             return self._run_attempts(prefixed)
@@ -302,9 +312,10 @@ class AdapterClient:
         return [_restore_transaction_keys(request, attempt) for attempt in attempts]
 
     def _run_attempts(self, request: OperationRequest) -> list[OperationAttempt]:
-        """Sends an operation to one node after another, until it must not be retried or its deadline passes.
+        """Runs an operation, retrying it at one node after another, and returns all its attempts.
 
-        Sleeps only after every node has been tried. Returns all attempts.
+        Stops when the operation has a result, when a retry would be unsafe, or when the deadline passes. Retries follow
+        each other without delay, except for a backoff each time all nodes have been tried.
         """
         group = self._group
         deadline = time.monotonic() + request.deadline_ns / SECOND
@@ -350,10 +361,11 @@ class AdapterClient:
         return self._attempts
 
     def _may_retry(self, attempt: OperationAttempt, *, is_read: bool) -> bool:
-        """Returns whether a failed attempt is safe to retry.
+        """Returns whether the operation should be sent again after this attempt.
 
-        It is safe to retry a read, a refused update, or any update if the store deduplicates retries. An attempt that
-        got a final response is never retried.
+        An attempt that produced a result, such as a success or a compare-and-set mismatch, ends the operation.
+        Otherwise, a retry must not be able to apply an update twice. That holds for a read, for an update that
+        certainly had no effect, and for any update if the store deduplicates retries.
         """
         if attempt.status:
             return False
@@ -415,8 +427,9 @@ class AdapterClient:
             return _rejected_attempt(node_name, describe_error(error), {"answered": last_response_status()}), None
         if isinstance(error, OutcomeUnknown) and not isinstance(error, NotDone):
             return OperationAttempt(node_name, STATUS_REJECTED, describe_error(error), body={}), None
-        # Close the connection after an error. If the node refused the request, reconnecting lets the adapter find the
-        # new leader. Otherwise, a late response could arrive on this connection and be mistaken for the next response.
+        # Close the connection after an error, for two reasons. After a refusal, connecting again lets the adapter find
+        # the new leader. After a timeout, the response could still arrive on this connection, and be mistaken for the
+        # response to the next request.
         self._discard_connection(node_name)
         body = {**self._group.locate_failure(error, request.f), "answered": last_response_status()}
         if isinstance(error, NotDone):
@@ -439,7 +452,8 @@ class AdapterClient:
             return _rejected_attempt(node_name, "cas-refused", {})
         if request.f == RECEIVE and result is not None:
             element, acknowledge = result
-            # The adapter's conformance test sets `request.value` to simulate a client that dies before acknowledging.
+            # The adapter check tests that a queue redelivers a message if its receiver dies before acknowledging it. It
+            # sets `request.value` to make this client act as that receiver.
             if request.value:
                 acknowledge = _simulate_lost_client
             result = self._acknowledge_element(node_name, element, acknowledge, timeout_seconds)
@@ -450,7 +464,8 @@ class AdapterClient:
     def _mark_programming_error(self, attempt: OperationAttempt, error: Exception, method: str) -> OperationAttempt:
         """Adds an `adapter_error` field to a failed attempt if its exception looks like a bug in the adapter.
 
-        An exception that follows an HTTP error response is not blamed on the adapter, because the store failed first.
+        The adapter is not blamed if the store had just responded with an HTTP error other than "not found". For
+        example, a `KeyError` while parsing the body of a 500 response is only a consequence of the store's failure.
         """
         status = last_response_status()
         if status >= 300 and status not in NOT_FOUND_STATUSES:
@@ -476,14 +491,17 @@ class AdapterClient:
         except Exception as error:  # noqa: BLE001 - After any error, the acknowledgement may or may not have arrived.
             is_confirmed = False
             if not isinstance(error, OutcomeUnknown):
-                self._discard_connection(node_name)  # The store redelivers an element once its client has disconnected.
+                # The acknowledgement may not have arrived. Disconnect, which makes the store redeliver the element if
+                # it is still unacknowledged.
+                self._discard_connection(node_name)
         self._attempts.pop()
         return element if is_confirmed else unacknowledged
 
     def _get_connection(self, node: Node) -> Any:
         """Returns this client's connection to a node, and connects first if necessary.
 
-        Some adapters use the `Node` object itself as their connection. They get a copy with the current timeout.
+        The connection is whatever the adapter's `connect` returns, which may be just the `Node`. A `Node` carries the
+        timeout and the id of the current operation, so it is then copied with up-to-date values.
         """
         connection = self._connections.get(node.name)
         if connection is None:
@@ -509,9 +527,9 @@ class AdapterClient:
 
 
 def copy_node(node: Node, **changes: Any) -> Node:
-    """Returns a copy of a `Node` with some fields changed, five times as fast as `dataclasses.replace`.
+    """Does the same as `dataclasses.replace` for a `Node`, but five times as fast.
 
-    The speed matters because every attempt needs two copies.
+    The speed matters because a `Node` is copied twice for each request to the store.
     """
     if type(node) is not Node:
         return replace(node, **changes)  # An adapter's subclass of Node may have its own constructor or slots.
@@ -541,7 +559,7 @@ def _rejected_attempt(node_name: str, error: str, body: dict[str, Any]) -> Opera
 
 
 def _restore_transaction_keys(transaction: OperationRequest, attempt: OperationAttempt) -> OperationAttempt:
-    """Returns a copy of a transaction's attempt in which the steps have their original keys, without the prefix."""
+    """Removes this run's key prefix from a transaction's result, so that the history shows the original keys."""
     if attempt.status != STATUS_OK:
         return attempt
     pairs = zip(transaction.value, attempt.body["value"], strict=True)
@@ -560,9 +578,10 @@ def _redirect_in_error(error: BaseException) -> str | None:
 
 
 def _probe_standby(error: BaseException, node: Node) -> str | None:
-    """After "connection refused", tests whether the node is a running follower. If so, returns UNNAMED_REDIRECT.
+    """After "connection refused", tells a running follower from a node that is down.
 
-    In some stores, only the leader opens the port that `connect` uses. A follower still listens at `System.port`.
+    In some stores, only the leader opens the port for clients, but every running node listens at `System.port`. If that
+    port is open, returns UNNAMED_REDIRECT, which means "not the leader, try another node". Otherwise returns None.
     """
     if isinstance(error, ConnectionRefusedError) or "refused" in str(error).lower():
         with contextlib.suppress(OSError), socket.create_connection((node.host, node.port), node.seconds):
@@ -605,7 +624,7 @@ def _find_ignored_http_error(request: OperationRequest, result: Any) -> str | No
 
 
 def _simulate_lost_client() -> None:
-    """Raises `ConnectionError`. Replaces the acknowledgement of a queue message, to simulate a client that dies."""
+    """Is called instead of acknowledging a queue message, to simulate a client that dies at that moment."""
     raise ConnectionError
 
 
@@ -651,8 +670,8 @@ def enforce_deadlines(clients: dict[int, AdapterClient], group: ClientGroup, cal
         first_overdue_at = min(map(attrgetter("overdue_at"), clients.values()), default=math.inf)
         if first_overdue_at <= now:
             replace_overdue_clients(clients, group, now)
-        # Sleep for at most GRACE_SECONDS. An operation that starts during the sleep cannot become overdue sooner than
-        # that.
+        # Wake up after GRACE_SECONDS at the latest, to check on operations that started during the sleep. That is soon
+        # enough, because every operation may run for at least GRACE_SECONDS before it counts as hung.
         deadlines = [now + GRACE_SECONDS, first_overdue_at]
         if calls is not None:
             deadlines += calls.report_overdue(now)

@@ -21,8 +21,8 @@ from splitbrain.harness.adapters.validate_operation_results import normalize_val
 
 OPERATOR_POLL_SECONDS = 0.05
 STATUS_TIMEOUT_SECONDS = 0.25
-# A leader responds to a transfer or a membership change only when it is complete. It abandons a transfer after an
-# election timeout.
+# This is the timeout of one request for a leadership transfer or a membership change. The leader responds only when the
+# change is complete or abandoned, and it abandons a transfer after an election timeout.
 CHANGE_TIMEOUT_SECONDS = 1.0
 # A membership change or a leadership transfer must succeed within this time, including all retries. The limit is
 # generous because a series of other faults may delay the change, and a restart takes seconds on a busy machine.
@@ -96,8 +96,8 @@ class ClusterOperator:
             return None
         leader, _ = leader_and_term
         members = self._call_adapter(leader, "cluster_members", (), STATUS_TIMEOUT_SECONDS)
-        # Ignore a configuration that is older than one we have seen committed. It comes from a deposed leader that has
-        # not noticed its replacement yet.
+        # A deposed leader may not have noticed its replacement yet, and then reports an outdated configuration. So
+        # ignore any configuration with a lower log index than one that is already known to be committed.
         if not members or members["index"] < self._committed_config_index:
             return None
         if members["settled"]:
@@ -116,10 +116,10 @@ class ClusterOperator:
     def reconcile_membership(
         self, voters: Collection[str], learners: Collection[str], index: int
     ) -> dict[str, Any] | None:
-        """Makes one attempt to change the cluster to these voters and learners. Callers repeat it until it succeeds.
+        """Takes one step towards making these nodes the voters and learners. Call it until the result is not None.
 
-        Success means that a configuration with exactly these members is committed at a log index above `index`. The
-        result is then a dict with that log index and the voters. Until then, the result is None.
+        The change is complete when a configuration with exactly these members is committed at a log index above
+        `index`. The result is then {"configured": that log index, "voters": the voters}.
         """
         current = self.fetch_membership()
         if current is None or not current.settled:
@@ -132,7 +132,7 @@ class ClusterOperator:
         return {"configured": current.index, "voters": sorted(voters)}
 
     def transfer_leadership(self, leader: str, transferee: str) -> str:
-        """Requests a leadership transfer. Returns the new leader that the old leader names, or "" if it names none."""
+        """Asks `leader` to hand over to `transferee`. Returns the new leader according to its response, or else ""."""
         return str(self._call_adapter(leader, "transfer_leadership", (transferee,), CHANGE_TIMEOUT_SECONDS) or "")
 
     def take_snapshot(self, node: str) -> bool:
@@ -172,15 +172,16 @@ class ClusterOperator:
     def find_unsupported_reason(
         self, fault_type: str, methods: Collection[str], probe: Callable[[str], bool], contract: str
     ) -> str | None:
-        """Returns why a fault type cannot be used with this store, or None if it can be used.
+        """Returns why a fault type, such as membership changes, cannot be used with this store, or None if it can.
 
-        The adapter must implement `methods`. In addition, `probe` sends the leader a harmless test request, and must
-        return True. `contract` describes the expected response, for the error message.
+        The fault needs two things. The adapter must implement `methods`, and the store must accept the fault's
+        requests. To test the latter, `probe` sends the leader a harmless request, and returns whether the response was
+        right. `contract` describes the right response, for the error message.
         """
         if missing := set(methods) - self._methods:
             return f"the adapter of this store has no method {' or '.join(sorted(missing))}"
         deadline = time.monotonic() + OPERATOR_TIMEOUT_SECONDS
-        # The nodes may have just started, and then they still have to elect a leader.
+        # The test request must go to the leader. The nodes may have just started, so wait for them to elect one.
         while (leader_and_term := self.find_leader()) is None:
             if time.monotonic() > deadline:
                 reason = f"no leader was found in {OPERATOR_TIMEOUT_SECONDS:g} s"

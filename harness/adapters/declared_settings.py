@@ -13,14 +13,16 @@ import msgspec
 from splitbrain.harness.adapters.api import System
 from splitbrain.harness.util.errors import UsageError
 
-# A setting whose default has none of these types is a string.
+# These texts tell the user which type a `--set` value must have. A setting has the type of its default value, and any
+# type that is not listed here is treated as a string.
 TYPE_DESCRIPTIONS = {bool: "true or false", int: "a whole number", float: "a number"}
 
 
 def read_declared_settings(adapter_class: type[System]) -> dict[str, tuple[Any, ...]]:
-    """Maps each of an adapter's settings to a list of its allowed values, with the default first.
+    """Returns the values that an adapter declares for each of its settings, with the default first.
 
-    If the list has only the default, other values are allowed too.
+    Several values, as in ("on", "off"), are the only allowed choices. A single value is just a default, and the user
+    may set any other value.
     """
     # Do not assume that `settings` is a dict: an adapter may use that name for something else.
     settings = cast("object", adapter_class.settings)

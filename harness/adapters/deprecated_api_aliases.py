@@ -1,13 +1,13 @@
-"""Keeps the earlier names of an adapter's methods and attributes working, such as `leads` for `is_leader`.
+"""Keeps adapters working that use the old names of renamed methods and attributes, such as `leads` for `is_leader`.
 
-An adapter class may define either name, and the other name then refers to the same definition. So old and new adapters
-can subclass each other, and `super()` works with both names.
+An adapter class may define either name, and the other name then becomes an alias for it. So old and new adapters can
+subclass each other, and `super()` works with both names.
 
-An old adapter may already use a current name for something else, for example for a helper `is_leader` that its `leads`
-calls. The two names then stay independent. The harness always reads the earlier name (`get_member_by_any_alias`),
-because that name has the right meaning in both cases.
+There is one exception. An old adapter may define `leads`, and also have a helper of its own that happens to be called
+`is_leader`. No alias is created then. The old name leads to the right method with or without an alias, so the harness
+always looks up the old name (`get_member_by_any_alias`).
 
-The earlier names of classes and functions, such as `ask`, are at the end of `api.py`.
+The old names of classes and functions, such as `ask`, are at the end of `api.py`.
 """
 
 from __future__ import annotations
@@ -86,7 +86,10 @@ def alias_renamed_members(adapter_class: type) -> None:
 
 
 def copy_attribute_to_alias(adapter: object, name: str, value: object) -> None:
-    """Keeps a renamed attribute's two names equal: after `self.tempo = 2`, it also sets `self.time_scale = 2`."""
+    """Copies an assignment to the attribute's other name, if the attribute was renamed in some release.
+
+    For example, `tempo` is the old name of `time_scale`. After `self.tempo = 2`, this sets `self.time_scale = 2`.
+    """
     current = CURRENT_NAMES.get(name, name)
     if current not in ATTRIBUTE_ALIASES or _has_name_conflict(type(adapter), current):
         return
@@ -125,7 +128,8 @@ def _has_name_conflict(adapter_class: type, current: str) -> bool:
     """Returns whether an adapter uses a member's current name and its earlier name for different things."""
     definitions = _find_definitions(adapter_class, current)
     if len({owner for owner, _ in definitions}) < len(definitions):
-        return True  # A single class defines both the old and the new name, so they must mean different things.
+        # One class defines both names. Nobody defines the same member twice, so they must mean different things.
+        return True
     defined_names = {name for _, name in definitions}
     for owner, name in definitions:
         value = vars(owner)[name]
@@ -134,11 +138,16 @@ def _has_name_conflict(adapter_class: type, current: str) -> bool:
         other_name = EARLIER_NAMES[current] if name == current else current
         inherits_other_name = other_name in defined_names or (owner, name) != definitions[-1]
         if inherits_other_name and _calls_own_method(value, other_name):
-            return True  # One method calls the other by name, so making them aliases would cause infinite recursion.
+            # One method calls the other, as in `def leads(self, node): return self.is_leader(node)`. If both names
+            # referred to the same method, it would call itself forever.
+            return True
     return False
 
 
 def _calls_own_method(function: object, method_name: str) -> bool:
-    """Guesses from a function's bytecode whether it calls `self.<method_name>()`. Calls via `super()` do not count."""
+    """Guesses whether a function calls `self.<method_name>()`, from the names that appear in its bytecode.
+
+    Returns False for any function that uses `super`, because the call then probably goes to the base class.
+    """
     code = getattr(inspect.unwrap(function), "__code__", None) if callable(function) else None
     return code is not None and method_name in code.co_names and "super" not in code.co_names

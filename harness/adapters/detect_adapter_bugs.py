@@ -1,10 +1,11 @@
 """Distinguishes programming errors in an adapter from the errors that a store or a network causes.
 
-Adapters let every exception pass, and any exception means "outcome unknown". But a `TypeError` or a `KeyError` says
-nothing about the store: if it keeps an operation from ever working, the store must not be blamed for that.
+Adapters do not catch exceptions, and the harness records any exception as "outcome unknown". That would hide a bug in
+the adapter: a typo that raises `NameError` in every read would look like a store that never responds. So a run is
+stopped if an adapter keeps raising errors such as `NameError`, `TypeError` or `KeyError`.
 
-A single such error proves little, because a failing store can also cause one, for example with
-an empty line from a connection that was closed. So a run stops only when the error persists.
+A single such error does not stop the run, because a failing store can cause one too. For example, the adapter may fail
+to parse the empty line that it reads from a closed connection.
 
 This module runs in the adapter's environment, so it uses only the standard library.
 """
@@ -38,8 +39,8 @@ def is_programming_error(error: BaseException) -> bool:
     if isinstance(error, OSError):
         return False
     if isinstance(error, ValueError):
-        # A ValueError from a built-in, such as `int("")`, is a bug in the adapter. An explicit `raise ValueError(...)`
-        # is not: adapters use it to pass on the store's errors.
+        # A ValueError from a built-in, such as `int("")`, suggests a bug in the adapter. An explicit `raise
+        # ValueError(...)` does not, because adapters raise that on purpose to report an error response.
         return not _comes_from_raise_statement(error)
     return isinstance(error, PROGRAMMING_ERRORS)
 
@@ -60,7 +61,8 @@ class PersistentErrorDetector:
         """Creates a detector that reports a method after `PERSISTENT_COUNT` errors spread over `duration_ns`."""
         self._duration_ns = duration_ns
         self._first_ns_and_error_count: dict[Hashable, tuple[int, int]] = {}
-        # This dict counts each call's successes since its last error. Calls that have never succeeded are absent.
+        # For each adapter call, this dict counts the successes since its last error. A call gets an entry at its first
+        # success, so the dict also shows which calls have ever worked.
         self._successes_since_error: dict[Hashable, int] = {}
 
     def record_success(self, call: Hashable) -> None:
@@ -69,10 +71,12 @@ class PersistentErrorDetector:
             self._first_ns_and_error_count.pop(call, None)
 
     def record_error(self, call: Hashable, now_ns: int, *, healthy: bool = False) -> bool:
-        """Records a programming error in an adapter call. Returns True if that call has now failed often and for long.
+        """Records an error such as `TypeError` in an adapter call. Returns True if the adapter should now be blamed.
 
-        If the call has succeeded before, errors during faults (`healthy` is False) are ignored. A malformed response
-        from the store is then the more likely cause.
+        That is the case after PERSISTENT_COUNT errors that span at least `duration_ns`.
+
+        `healthy` says that no fault can explain the error. Otherwise, the error is ignored if the same call has worked
+        before, because a malformed response from the store is then more likely than a bug in the adapter.
         """
         if call in self._successes_since_error:
             if not healthy:

@@ -201,8 +201,8 @@ def _check_out_commit(repository: Repository, commit: str, clone: Path, print_me
     else:
         top_level = repository.run_git("rev-parse", "--show-toplevel").stdout.strip()
         repository.run_git("clone", "--quiet", "--shared", "--no-checkout", top_level, str(clone))
-    # Link the clone to the user's git objects explicitly. For a shallow repository, `git clone --shared` makes a copy
-    # instead, which would lack later commits.
+    # The clone must see the user's future commits too, so point it at the user's object store. `git clone --shared`
+    # normally does that, but for a shallow repository it silently copies the objects instead.
     objects = repository.folder / repository.run_git("rev-parse", "--git-path", "objects").stdout.strip()
     (clone / ".git/objects/info/alternates").write_text(f"{objects}\n")
     repository.run_git("checkout", "--quiet", "--force", "--detach", commit, folder=clone)

@@ -121,7 +121,11 @@ class HttpConnection:
 
 
 def _open_tcp_connection(host: str, port: int, timeout_seconds: float) -> socket.socket:
-    """Opens a TCP connection. Skips `getaddrinfo` for IPv4 addresses, because clients reconnect very often."""
+    """Opens a TCP connection.
+
+    An IPv4 address needs no name lookup, so this skips `getaddrinfo` for it. That saves CPU time during faults, when
+    clients reconnect very often.
+    """
     if not IPV4_ADDRESS.fullmatch(host):
         return socket.create_connection((host, port), timeout_seconds)
     connection = socket.socket()

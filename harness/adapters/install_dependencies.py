@@ -46,7 +46,10 @@ def parse_dependencies(source: str, file_name: str) -> list[str]:
 
 
 def install_adapter_libraries(file: Path, print_message: LogMessage) -> str:
-    """Returns the folder with an adapter's libraries, or "" if it needs none. Raises `UsageError`."""
+    """Installs the libraries that an adapter's file lists, unless they are cached, and returns their folder.
+
+    Returns "" if the file lists none. Raises `UsageError`.
+    """
     return install_libraries(parse_dependencies(file.read_text(encoding="utf-8"), file.name), file.name, print_message)
 
 

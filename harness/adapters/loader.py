@@ -181,8 +181,8 @@ def _import_adapter_file(path: Path, libraries: str) -> ModuleType:
     if path.resolve().parent not in SHIPPED_FOLDERS:
         sys.path.insert(0, str(path.resolve().parent))
     if libraries:
-        # Put the libraries first on sys.path. Otherwise, an adapter file named redis.py would shadow the library
-        # `redis`.
+        # Put the libraries before the adapter's folder on sys.path. Otherwise, `import redis` in an adapter file named
+        # redis.py would import that file itself instead of the library.
         sys.path.insert(0, libraries)
     spec = importlib.util.spec_from_file_location(ADAPTER_MODULE_NAME, path)
     if spec is None or spec.loader is None:
@@ -212,11 +212,18 @@ def _find_adapter_class(module: ModuleType, path: Path, class_name: str) -> type
 
 
 def _configure_adapter(system: System, choice: AdapterChoice) -> None:
-    """Sets an adapter's build and settings. If it lacks set operations, substitutes its list operations for them."""
+    """Passes the chosen build and settings to an adapter, and fills in methods that it lacks.
+
+    For example, an adapter without the set operations `add` and `members` gets its list operations `append` and
+    `elements` under those names.
+    """
     adapter_class: Any = type(system)
-    alias_renamed_members(adapter_class)  # The adapter's file may have added methods to the class after defining it.
-    # Support old adapters, in which `members` listed the cluster's nodes. That method is now called `cluster_members`,
-    # and `members` now reads the elements of a set.
+    # Renamed methods got aliases for their other names when the class was defined. Do that again, because the adapter's
+    # file may have attached more methods to the class afterwards.
+    alias_renamed_members(adapter_class)
+    # In old adapters, the method `members` lists the cluster's nodes. Today that method is called `cluster_members`,
+    # and `members` reads the elements of a set. An old adapter is recognized by having `change_members` but no
+    # `cluster_members`.
     if {"members", "change_members"} <= set(dir(adapter_class)) and not hasattr(adapter_class, "cluster_members"):
         adapter_class.cluster_members = adapter_class.members
     for name, fallback in FALLBACK_METHODS.items():
@@ -224,7 +231,8 @@ def _configure_adapter(system: System, choice: AdapterChoice) -> None:
         if is_missing and hasattr(adapter_class, fallback):
             setattr(system, name, getattr(system, fallback))
     system.build = choice.build
-    # Set `source` only if the harness has built the store. Other adapters may use that name for something else.
+    # `source` is the folder in which the harness has built the store. If there is no such folder, leave the attribute
+    # alone, because the adapter may use the name `source` for something of its own.
     if choice.source:
         system.source = Path(choice.source)
     defaults = {name: values[0] for name, values in read_declared_settings(adapter_class).items()}
@@ -237,7 +245,8 @@ def read_capabilities(system: System) -> AdapterCapabilities:
     adapter_class = type(system)
     file = Path(inspect.getfile(adapter_class))
     methods = _list_public_methods(adapter_class)
-    # An adapter with its own client class, such as the built-in one, lists operations instead of defining methods.
+    # Most adapters have one method for each operation. An adapter that brings its own client class, as the built-in one
+    # does, has no such methods, and names its operations in `_operations` instead.
     listed_operations = {f.replace("-", "_") for f in getattr(adapter_class, "_operations", ())}
     environment = cast("object", system.environment)
     shared_variables = environment if isinstance(environment, Mapping) else {}
@@ -280,7 +289,8 @@ def _list_public_methods(adapter_class: type[System]) -> set[str]:
     methods = {
         CURRENT_NAMES.get(name, name)
         for name, _ in inspect.getmembers(adapter_class, callable)
-        # Detect a renamed method by its deprecated name. An old adapter may use the new name for an unrelated helper
+        # Skip the new names of renamed methods, such as `is_leader`. A real `is_leader` is still found through its old
+        # name `leads`, which always exists as an alias. An old adapter's unrelated helper `is_leader` must not count
         # (see `deprecated_api_aliases.py`).
         if not name.startswith("_") and name not in EARLIER_NAMES
     }
@@ -290,9 +300,10 @@ def _list_public_methods(adapter_class: type[System]) -> set[str]:
 
 
 def _has_outdated_delete(adapter_class: type[System]) -> bool:
-    """Returns whether a user's adapter overrides `write`, but inherits `delete` from a shipped adapter.
+    """Returns whether a user's adapter overrides `write`, but inherits `delete` from an adapter in Splitbrain.
 
-    The inherited `delete` is then unsafe to use, because the new `write` may store its keys somewhere else.
+    The harness must not use that `delete`. The user's `write` may store keys in a different place, where the inherited
+    `delete` would not remove them.
     """
 
     def is_shipped(method: str) -> bool:
@@ -342,8 +353,8 @@ def _apply_options_and_prepare(system: System, choice: AdapterChoice) -> LoadRes
     If the store must first be built from its repository, returns without calling `prepare`.
     """
     varied_options = _choose_varied_options(system, choice)
-    # If the adapter declares a setting `node_count`, keep its default instead of the harness's value. Such adapters
-    # date from release 0.2.0, which did not pass a node count.
+    # The harness passes the number of nodes in the setting `node_count`. Release 0.2.0 did not, so an adapter from that
+    # time may declare its own setting of that name. Such an adapter keeps its own default.
     if declared_node_counts := read_declared_settings(type(system)).get("node_count"):
         system.settings = {**system.settings, "node_count": declared_node_counts[0]}
     system.settings = {**system.settings, **parse_set_options((*varied_options, *choice.options), type(system))}

@@ -40,14 +40,15 @@ def ensure_adapter_image(
     """Returns the image of an adapter's nodes, and builds it if the Docker engine lacks it. Raises `ClusterError`."""
     adapter_folder = Path(choice.file).parent
     with contextlib.closing(connect_to_engine()) as engine:
-        # Only the built-in store has the setting `source`. Its nodes need an image with Python and Splitbrain's
-        # libraries.
+        # The setting `source` identifies the built-in store, and names the folder with its code. That store gets an
+        # image with this code, Python and the libraries that the code needs.
         if source := choice.settings.get("source"):
             tag = ensure_node_image(Path(source), print_message, engine)
             return ensure_store_image(ImageRequest(image=tag), print_message, engine)
         dockerfile = (adapter_folder / capabilities.dockerfile).resolve() if capabilities.dockerfile else None
         if dockerfile and capabilities.repository and dockerfile.is_relative_to(capabilities.repository):
-            # A Dockerfile in the store's repository is taken from the revision under test.
+            # The adapter's Dockerfile is part of the store's git repository. So use the version of that file from the
+            # revision under test, and not the one in the user's working tree.
             dockerfile = Path(choice.source) / dockerfile.relative_to(capabilities.repository)
         mounted_folders = [str(adapter_folder), str(PROJECT_ROOT), choice.libraries, choice.source]
         if can_bind_mount(Path.cwd()):

@@ -1,7 +1,7 @@
-"""Defines store-specific checks and settings, which adjust how a store's runs are planned and analyzed.
+"""Lets the harness treat a particular store specially, for example by comparing the Raft logs on its nodes' disks.
 
-An adapter's code runs in separate processes, whereas these checks run inside the harness. So only stores that come with
-Splitbrain can have them. `harness/adapters/catalog.py` looks them up for a store.
+This code runs inside the harness process, where the code of users' adapters never runs. So only stores that come with
+Splitbrain can have such checks. `harness/adapters/catalog.py` looks them up for a store.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ class FailedAssertion:
     """Describes a node that stopped itself because it had detected a bug in the store."""
 
     message: str  # The message is empty if the node printed no text for the assertion.
-    # `cause` names the violated safety property, such as "state-machine-safety", or is "" if that is unknown. The run's
-    # report stores it in the finding's field `part`.
+    # `cause` names the safety property that the assertion protects, such as "state-machine-safety", or is "" if that is
+    # unknown. In the run's report, this value appears in a field called `part`.
     cause: str = ""
 
 
 class ExtraCheck(StrEnum):
-    """Names an optional check in `harness/analysis/raft/`. Stores must opt in, since it is not valid for all stores."""
+    """An optional check in `harness/analysis/raft/` that holds only for some stores, so a store must ask for it."""
 
     # RAFT_DISKS compares the Raft logs on the nodes' disks. It needs the built-in store's file format.
     RAFT_DISKS = "raft-disks"
@@ -41,7 +41,7 @@ def extract_assertion_message(last_lines: Sequence[str]) -> str:
 
 
 def find_assertion_in_output(_exit_code: int | None, last_lines: Sequence[str]) -> FailedAssertion | None:
-    """Classifies the exit of a node as a failed assertion if the last lines of its output mention one."""
+    """Returns the failed assertion that made a node exit, if its last output lines contain "assertion failed"."""
     if any(ASSERTION_MARKER in line for line in last_lines):
         return FailedAssertion(extract_assertion_message(last_lines))
     return None
@@ -49,13 +49,17 @@ def find_assertion_in_output(_exit_code: int | None, last_lines: Sequence[str]) 
 
 @dataclass(frozen=True)
 class StoreSpecificChecks:
-    """Configures the extra checks and the planning of runs for one store. Most stores use the defaults."""
+    """How the harness treats one store specially: which extra checks it runs, and how it recognizes failed assertions.
+
+    Most stores use the defaults.
+    """
 
     # `classify_exit` takes a node's exit code and last output lines, and returns the failed assertion, if there is one.
     # It is not called for a node that a fault has killed.
     classify_exit: Callable[[int | None, Sequence[str]], FailedAssertion | None] = find_assertion_in_output
     extra_checks: frozenset[ExtraCheck] = frozenset()
-    # If true, the harness adjusts a run's default workloads, faults and timeouts to the adapter's capabilities.
+    # The default workloads, faults and timeouts of a run suit the built-in store. If this is true, the harness adjusts
+    # them to what the adapter supports.
     needs_plan_fitting: bool = True
     # The harness prints this hint to the user if a newly started cluster elects no leader.
     no_leader_advice: str | None = (

@@ -14,19 +14,20 @@ from typing import Any, NamedTuple
 # These account names and the opening balance must match the bank workload in `workloads/bank.py`.
 ACCOUNTS = tuple(f"account-{number}" for number in range(5))
 OPENING_BALANCE = 100
-# This key marks a queue message that was received, but whose acknowledgement the store did not confirm. The checker
-# reads the marker in `checker/models/work_queues.py`.
+# If a client receives a queue message but the store does not confirm its acknowledgement, the result is recorded as
+# {UNACKNOWLEDGED: message}. `checker/models/work_queues.py` expects the same string.
 UNACKNOWLEDGED = "unacknowledged"
 MAX_FORMATTED_LENGTH = 80
 
 INTEGER = re.compile(r"-?\d{1,19}")
-# Only text in this form is converted back to an integer. The harness never writes numbers such as "007" or "1_0".
+# Adapters get numbers as text, and what they read back is converted to an integer if it matches this pattern. Python's
+# `int` would also accept "007" or "1_0". The harness never writes those, so converting them could hide corrupted data.
 CANONICAL_INTEGER = re.compile(r"-?[1-9][0-9]{0,17}|0")
 CANONICAL_INTEGER_LIST = re.compile(f"(?:(?:{CANONICAL_INTEGER.pattern}),)*")
 
 
 class ResultRule(NamedTuple):
-    """A test for an operation's return value, and the advice to print if an adapter returns something else."""
+    """Which return values are valid for an operation, and what to tell the author of an adapter that returns others."""
 
     is_valid: Callable[[Any], bool]
     advice: str
@@ -45,7 +46,10 @@ def _is_bool(value: Any) -> bool:
 
 
 def _is_int64(value: Any) -> bool:
-    """Accepts all 64-bit integers, because a fencing token can be a time in nanoseconds."""
+    """Returns whether a value is a 64-bit integer, or the text of one.
+
+    The full range is needed, because a store may use a time in nanoseconds as a fencing token.
+    """
     if not _is_scalar(value):
         return False
     text = _decode_to_str(value).strip()
@@ -160,7 +164,8 @@ def normalize_result(operation_name: str, result: Any, request_value: Any) -> An
             return int(_decode_to_str(result))
         case "balances":
             return {_decode_to_str(account): int(_decode_to_str(balance)) for account, balance in result.items()}
-        # Take the results of read steps from the adapter. Copy the values of write steps from the request.
+        # A transaction's result lists all its steps. Only the values that were read come from the adapter's result.
+        # Everything else is copied from the request, so that the adapter cannot alter it.
         case "transact":
             return [
                 [kind, key, normalize_value(returned_step[2]) if kind == "r" else value]

@@ -1,8 +1,9 @@
 """Reads and validates an adapter's optional attributes `varied`, `maintenance`, `log_errors` and `log_ignore`.
 
-An older adapter may use these names for something else. So an attribute counts as declared only if it is a class
-attribute of the expected type, such as a dict for `varied`. A class attribute of another type is ignored with a note.
-Methods and instance attributes are ignored silently.
+These attributes were added in a later release, so an older adapter may use the same names for something else. To keep
+it working, a name is recognized only on a class attribute of the expected type, such as a dict for `varied`. A class
+attribute of another type is ignored, and the user gets a note in case it is a mistake. A method or an instance
+attribute of that name is ignored without a note.
 
 This module runs in the adapter's environment, so it uses only the standard library.
 """
@@ -73,9 +74,10 @@ def read_randomized_settings(adapter: System, allowed_values: Mapping[str, Seque
 
 
 def _replaces_inherited_settings(adapter_class: type[System]) -> bool:
-    """Returns whether an adapter class overrides `settings`, but inherits its list of randomized settings (`varied`).
+    """Returns whether an adapter class defines its own `settings`, but inherits `varied` from a base class.
 
-    The inherited list may then name settings that no longer exist.
+    `varied` lists the settings whose values a run picks at random. An inherited list refers to the base class's
+    settings, which this class may no longer have.
     """
     nearest = next(base for base in adapter_class.__mro__ if {"settings", "varied"} & vars(base).keys())
     return "varied" not in vars(nearest)

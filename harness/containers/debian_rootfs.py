@@ -104,18 +104,19 @@ def _download_with_dependencies(packages: Sequence[str], apt_options: Sequence[s
     try:
         simulation = _run_apt(apt_options, simulate_install, work_folder)
     except ClusterError:
-        # The first try pretends that install-time helper packages are present, to keep them out of the image. That
-        # fails if a Perl library requires their exact version. So try again with all packages included.
+        # The first try told apt that packages such as perl and debconf are already installed, with a made-up version,
+        # to keep them out of the image. That fails if another package requires an exact version of one of them, as Perl
+        # libraries do. So try again without pretending.
         status_file.write_text("", encoding="utf-8")
         simulation = _run_apt(apt_options, simulate_install, work_folder)
-    # Empty the dpkg status file before downloading. Otherwise, apt would consider the fake installed versions in it.
+    # Remove the made-up "installed" entries from dpkg's status file, so that apt downloads only real versions.
     status_file.write_text("", encoding="utf-8")
     needed_packages = [line.split()[1] for line in simulation.splitlines() if line.startswith("Inst ")]
     _run_apt(apt_options, ["download", "-qq", *needed_packages], work_folder / "packages")
 
 
 def _fake_dpkg_status_entry(package: str) -> str:
-    """Returns a dpkg status entry that pretends a package is installed, so that apt does not download it."""
+    """Returns a made-up entry for dpkg's list of installed packages, which keeps apt from downloading `package`."""
     return (
         f"Package: {package}\nStatus: install ok installed\nVersion: 99999\nArchitecture: all\n"
         "Multi-Arch: allowed\nMaintainer: nobody\nDescription: left out\n\n"
@@ -140,7 +141,10 @@ def _run_apt(apt_options: Sequence[str], arguments: Sequence[str], cwd: Path) ->
 
 
 def _write_rootfs_tar(deb_files: Sequence[Path], package_names: Sequence[str], tar_path: Path) -> None:
-    """Writes the files of all packages with a merged /usr, and adds the directories and files that any system has."""
+    """Writes a root file system as a tar archive: the files of all packages, plus basics such as /tmp and /etc/passwd.
+
+    As on current Debian, directories such as /bin and /lib are symbolic links into /usr.
+    """
     with tar_path.open("wb") as file, contextlib.closing(ReproducibleTar(file)) as rootfs:
         rootfs.add_directory("usr")
         for name in USR_MERGED_DIRECTORIES:

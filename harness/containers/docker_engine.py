@@ -138,10 +138,10 @@ def _is_owner_dead(labels: dict[str, str]) -> bool:
 
 
 def remove_orphaned_resources(engine: Engine) -> list[str]:
-    """Removes the containers, volumes and networks of runs whose owner has died, and returns their descriptions.
+    """Removes the containers, volumes and networks that dead Splitbrain processes left behind, and lists them.
 
-    A network that the engine considers in use is left for a later call. Some engines keep counting the endpoints of
-    removed containers until they are restarted.
+    A network is skipped if the engine says that it is still in use, and a later call tries again. That can happen even
+    if its containers are gone: some engines count removed containers as attached until the engine restarts.
     """
     labelled_containers = engine.containers.list(all=True, filters={"label": LABEL_RUN}, ignore_removed=True)
     orphaned_containers = [container for container in labelled_containers if _is_owner_dead(container.labels)]

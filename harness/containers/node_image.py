@@ -127,7 +127,8 @@ def _ensure_base_image(engine: Engine, report_progress: ProgressReporter) -> str
 def _read_python_version(engine: Engine, base_tag: str) -> str:
     """Returns the version of Python in a base image, such as "3.11".
 
-    An image from Debian packages lists its packages in a label, and the official image sets PYTHON_VERSION.
+    There are two kinds of base image. In one that Splitbrain has built from Debian packages, a label lists those
+    packages, including Python. The official Python image has the version in the environment variable PYTHON_VERSION.
     """
     config = engine.images.get(base_tag).attrs["Config"]
     package_list = (config.get("Labels") or {}).get(LABEL_PACKAGES, "")

@@ -46,7 +46,10 @@ def can_bind_mount(folder: Path) -> bool:
 
 
 class ImageRequest(msgspec.Struct, frozen=True):
-    """Holds the ways in which an adapter can specify its container image. The first one that is set is used."""
+    """Says which container image a store needs: an existing image, a Dockerfile, or Debian packages to build one from.
+
+    If several of these are set, the first one in that order is used.
+    """
 
     image: str = ""
     dockerfile: str = ""
@@ -88,7 +91,10 @@ def _ensure_store_package_image(packages: Sequence[str], report_progress: Progre
 
 
 def _ensure_host_files_image(adapter_folders: Iterable[str], engine: Engine) -> Image:
-    """Returns an empty image, together with the folders of the host that its containers must mount."""
+    """Returns an image with which containers run the programs that are installed on the host.
+
+    The image itself is empty. The result lists the host's folders that the containers must mount to get those programs.
+    """
     needed_folders = {Path(folder).resolve() for folder in [*adapter_folders, sys.prefix, sys.base_prefix] if folder}
     for folder in needed_folders:
         if not can_bind_mount(folder):

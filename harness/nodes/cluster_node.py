@@ -59,7 +59,11 @@ class NodeRuntime(Protocol):
 
     @property
     def is_pid_visible(self) -> bool:
-        """Returns whether the node's pid is valid on this machine, so that faults can safely use it."""
+        """Returns whether the node's pid refers to the node's process on this machine.
+
+        If the node runs on another machine, the same pid could belong to an unrelated process, so faults must not use
+        it.
+        """
         ...
 
     def set_program(self, program: NodeProgram) -> None:
@@ -131,7 +135,7 @@ class ClusterNode:
 
     @property
     def is_serving(self) -> bool:
-        """Returns whether the node has accepted a connection since its start, and is still running or paused."""
+        """Returns whether the node has finished starting (has accepted a connection), and is running or paused."""
         return not self.is_down and self.has_served
 
     @property
@@ -146,14 +150,14 @@ class ClusterNode:
 
     @property
     def may_exit(self) -> bool:
-        """Returns whether a fault is active under which a correct node may exit, for example on a failed fsync."""
+        """Returns whether an active fault could make even a correct node exit, as an injected fsync error can."""
         return bool(self._faults_allowing_exit)
 
     def allow_exit(self, fault_id: str, *, excuse_log: bool = True) -> None:
-        """Stops reporting exits of this node as failures, because the fault `fault_id` may legitimately crash the node.
+        """Declares that the fault `fault_id` can make a correct node exit, so that exits do not count as failures.
 
-        This lasts until `forbid_exit` has been called for every such fault. With `excuse_log`, errors in the node's log
-        are not reported either.
+        Exits are reported again once `forbid_exit` has been called for every such fault. With `excuse_log`, the errors
+        that the node logs from now on are not reported either.
         """
         self._faults_allowing_exit.add(fault_id)
         if excuse_log:
@@ -165,10 +169,10 @@ class ClusterNode:
         self._faults_excusing_log_errors.discard(fault_id)
 
     def claim_unexpected_exit(self) -> bool:
-        """Returns True if the node has just exited and no injected fault explains the exit.
+        """Checks whether the node has exited, and marks it as down if so. Returns True if no fault explains the exit.
 
-        Also marks an exited node as down. Both steps happen under one lock. Otherwise, a fault could restart the node
-        and call `forbid_exit` between them.
+        Noticing the exit and looking for a fault that allows it happen under one lock. Otherwise, that fault could end
+        between the two steps (restart the node and call `forbid_exit`), and the exit would wrongly count as unexpected.
         """
         with self._lock:
             if self.is_down or self.runtime.exit_status() is None:
@@ -193,9 +197,10 @@ class ClusterNode:
                 self.is_down = False
 
     def restart_unless_replaced(self, pid: int) -> None:
-        """Restarts the node after process `pid` has exited, unless the node was already restarted.
+        """Restarts the node after its process `pid` has exited.
 
-        Raises `ClusterError` if the start fails.
+        Does nothing if another thread, such as a fault, has started a new process in the meantime. Raises
+        `ClusterError` if the start fails.
         """
         with self._lock:
             if self.is_down and self.pid == pid and not self._is_closing:
@@ -209,7 +214,7 @@ class ClusterNode:
                 self.output.mark_serving()
 
     def mark_down(self) -> None:
-        """Records that the node is about to exit or has exited, so that the exit is not reported as unexpected."""
+        """Marks the node as down on purpose, so that the exit of its process is not reported as a crash."""
         with self._lock:
             self.is_down = True
 
@@ -255,9 +260,9 @@ class ClusterNode:
         return len(data_files)
 
     def call_while_down(self, function: Callable[[], Result]) -> Result | None:
-        """Calls `function` while the node is guaranteed to stay down, and returns its result.
+        """Calls `function` and returns its result, while keeping other threads from restarting the node.
 
-        Returns None without calling `function` if the node is still running.
+        The node must already have exited. If it has not, returns None without calling `function`.
         """
         with self._lock:
             if not self.is_down or self.runtime.exit_status() is None:

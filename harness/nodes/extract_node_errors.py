@@ -29,7 +29,8 @@ CRASH_LINE = re.compile(
     r"|^Exception in thread \"main\""
     r"|^terminate called |Assertion .* failed|ERROR: \w+Sanitizer"
 )
-# Healthy nodes also log errors, for example while a peer is down. So log levels count only in the last lines.
+# The next two patterns find lines with a log level such as "fatal" or "error". Healthy nodes log such lines too, for
+# example while a peer is down. So a match is taken as the reason for an exit only if it is near the end of the output.
 FATAL_LEVEL = re.compile(r"\b(fatal|panic|critical|assertion failed)\b", re.IGNORECASE)
 ERROR_LEVEL = re.compile(r"\berror\b|\[ERR\]|^[\w.]+(Error|Exception)\b", re.IGNORECASE)
 JSON_STACK_TRACE = re.compile(r',\s*"stack(_?trace)?":\s*"(?:[^"\\]|\\.)*"')
@@ -58,8 +59,9 @@ class NodeOutput:
         self._earlier_spans: list[OutputSpan] = []
         # The following attributes describe the node's current process.
         self._start_offsets = {STDERR: 0, STDOUT: 0}
-        # Errors that a node logs after certain faults are expected. This dict maps each such fault to the sizes of the
-        # output files when the fault began. The earliest fault comes first.
+        # Some faults, such as disk errors, make a correct node log errors, so its output after such a fault is not
+        # scanned. This dict maps each such fault to the sizes that the output files had when it began, earliest fault
+        # first.
         self._excused_offsets_by_fault: dict[str, dict[str, int]] = {}
         self._has_served = False
 
@@ -83,12 +85,15 @@ class NodeOutput:
             self._excused_offsets_by_fault.setdefault(fault_id, self._read_file_sizes())
 
     def withdraw_excuse(self, fault_id: str) -> None:
-        """Reports the node's logged errors again, because the given fault turned out not to affect the node."""
+        """Undoes `excuse_errors` for a fault that turned out not to affect the node, so logged errors count again."""
         with self._lock:
             self._excused_offsets_by_fault.pop(fault_id, None)
 
     def unexcused_spans(self) -> list[OutputSpan]:
-        """Returns the byte ranges of the node's output to scan for errors. Omits output that a fault may explain."""
+        """Returns the byte ranges of the node's output in which a logged error would indicate a bug.
+
+        Leaves out what a process wrote after a fault, such as a disk error, that makes even a correct node log errors.
+        """
         with self._lock:
             return self._earlier_spans + self._unexcused_spans_of_current_process(self._read_file_sizes())
 
@@ -159,7 +164,8 @@ def find_first_error(lines: Sequence[str]) -> str | None:
         return _join_error_message_lines(lines, crash)
     fatal = [index for index in last if FATAL_LEVEL.search(lines[index])]
     errors = [index for index in last if ERROR_LEVEL.search(lines[index])]
-    # A node may log errors that it survives before the fatal one. The fatal error is often followed by an exception.
+    # The node may have logged harmless errors before the one that killed it. An error that is directly followed by an
+    # exception is more likely to be the fatal one, so those errors are tried first.
     with_exception = [index for index in errors if index + 1 < len(lines) and EXCEPTION_LINE.match(lines[index + 1])]
     messages = [_join_error_message_lines(lines, index) for index in fatal or (*with_exception, *errors)]
     # Prefer an error that is not about the network. Nodes routinely log network errors about peers, without exiting.
@@ -189,7 +195,7 @@ def _find_java_root_cause(lines: Sequence[str], start: int) -> str | None:
 
 
 def _find_error_frame(error: str, lines: Sequence[str]) -> str | None:
-    """Returns the function or file that an error's stack trace points to, or None if its format is unknown."""
+    """Returns the function or file in which an error occurred, or None if `lines` has no recognizable stack trace."""
     text = "\n".join([*lines, ""])
     _, has_traceback, traceback = text.rpartition(PYTHON_TRACEBACK_HEADING)
     if has_traceback and error in traceback and (frame := re.search(PYTHON_FRAME, traceback)):
@@ -211,5 +217,6 @@ def summarize_node_output(details: Mapping[str, Any], separator: str = "; ") -> 
         return f"its last lines: {' / '.join(last_lines[-QUOTED_LINES:])}"
     if CRASH_LINE.search(error) or not last_lines or " ".join(last_lines[-1].split()) in error:
         return f"its first error: {error}"
-    # A logged error may be harmless, and the real cause may be a last line that does not look like an error.
+    # Quote the last line as well. The first error may have been harmless, and the real reason for the exit may be in a
+    # last line that does not look like an error.
     return f"its first error: {error}{separator}its last line: {last_lines[-1]}"

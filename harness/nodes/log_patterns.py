@@ -17,11 +17,11 @@ class LogPattern:
 
     # The scanner first searches for this literal part of the report's first line, because that is fast.
     marker: bytes
-    # `report` matches the whole error report, from the start of its first line.
-    # The regex group `error` is the error message. Without that group, the first line is the message.
+    # `report` matches the error's whole text, such as a panic with its stack trace, from the start of its first line.
+    # If the regex has a group named `error`, that group is the error message. Otherwise, the first line is.
     report: re.Pattern[str]
-    # `frame` matches the stack frame in which the error occurred. If `report` has a regex group named `stack`, the
-    # search for the frame starts there. Otherwise, it starts at the report's first line.
+    # `frame` extracts the function or file in which the error occurred from the stack trace. It is searched for from
+    # the first line that `report` has matched, or from the start of that regex's group `stack` if it has one.
     frame: re.Pattern[str] | None
     # `may_be_deliberate` is true if this kind of crash is not always a bug. For example, a program may abort on purpose
     # because it cannot start, or because it expects a supervisor to restart it.
@@ -49,11 +49,12 @@ RUST_BUGS = (
 SANITIZER_FRAME = r"(?m)^ +#\d+ (?:0x\w+ in )?(?!_|0x)([\w:~]+)"
 
 JAVA_FRAME = r"(?m)^\s+at (?!java\.|jdk\.|sun\.)(?:[\w.@-]*/)*(?:\w+\.)*([\w$]+\.[\w$<>]+)\("
-# No input and no fault justifies these Java exceptions, so they count even if the program catches and logs them.
+# These Java exceptions always indicate a bug, whatever the input or the injected fault. So they are reported even if
+# the program catches them and only logs them.
 JAVA_BUGS = "NullPointerException|AssertionError|ClassCastException|ConcurrentModificationException"
 JAVA_LOGGED_BUG = rf"(?:Caused by: )?(?P<error>java\.(?:lang|util)\.(?:{JAVA_BUGS})\b.*)\n\s+at "
-# These Java exceptions count as bugs only if they are uncaught. A correct parser may throw and catch them while it
-# reads a truncated file or message.
+# These Java exceptions are reported only if they are uncaught. If they are caught and logged, they may be harmless: a
+# correct parser can run into them while it reads a truncated file or message.
 JAVA_UNCAUGHT_BUGS = r"\w*IndexOutOfBoundsException|ArithmeticException|NegativeArraySizeException|StackOverflowError"
 
 PYTHON_BUGS = (

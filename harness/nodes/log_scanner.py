@@ -101,8 +101,8 @@ def _is_expected_java_exception(content: bytes | mmap.mmap, start: int, line_sta
     earlier_lines = _iter_lines_backwards(content, start, line_start)
     if first_bytes != JAVA_CAUSE_PREFIX:
         return EXPECTED_EXCEPTION_HINT.search(_decode_log_text(next(earlier_lines, b""))) is not None
-    # This is a "Caused by:" line. Walk up past the wrapping exceptions to the log message that introduces them. That
-    # message's log level shows whether the exception was expected.
+    # This is a "Caused by:" line, so the log message is further up, above the exceptions that wrap this one. Find that
+    # message, because its log level shows whether the program expected the exception.
     headings = (
         _decode_log_text(line) for line in earlier_lines if not line.startswith((b"\t", b" ", JAVA_CAUSE_PREFIX))
     )

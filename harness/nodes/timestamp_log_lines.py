@@ -26,14 +26,15 @@ LOG_TIMES_FILE = "log-times.jsonl"
 LOG_TIMES_START_EVENT = "notes-begin"
 
 LOG_FILE_NAME = re.compile(r"\blogs?\b|\.(log|out|err)$", re.IGNORECASE)
-# `harness/run_dir.py` replaces the middle of a log that is too long with this marker.
+# When `harness/run_dir.py` saves a log that is too long, it cuts out the middle, and inserts a line that matches this
+# pattern.
 TRUNCATION_MARKER = re.compile(rb"\n\[(\d+) bytes were left out here\]\n")
 BINARY_CHECK_BYTES = 4096
 
 MAX_SEARCHED_DATA_FILES = 2_000
 MAX_LOGS_IN_DATA_FOLDER = 8
-# Search for new log files at this interval even if the data folder's mtime is unchanged. Creating a file in a subfolder
-# does not update that mtime.
+# A change of the data folder's mtime triggers a search for new log files. But creating a file in a subfolder does not
+# change that mtime, so a search also runs at this interval.
 PERIODIC_SEARCH_INTERVAL_NS = 2 * SECOND
 # Searching for new log files is slow if a store creates a file for each write. To limit the cost, the pause after a
 # search is this many times the search's duration.
@@ -157,7 +158,8 @@ def read_timestamped_lines(node_folder: Path, since_ns: int, until_ns: int) -> I
 def _read_lines_with_offsets(log_path: Path) -> Iterator[tuple[int, str]]:
     """Yields each line of a log as (byte offset of the line's end, text). Yields nothing for a binary file.
 
-    The harness shortens huge logs by removing their middle. The offsets refer to the file before that removal.
+    The harness cuts the middle out of huge logs. The offsets include the bytes that were cut out, because they are
+    compared with file sizes that were recorded while the log was still complete.
     """
     try:
         content = log_path.read_bytes()

@@ -10,8 +10,9 @@ from splitbrain.harness.adapters.builtin.client import StoreClient
 from splitbrain.harness.adapters.builtin.operation_http_requests import OPERATIONS
 
 PEER_PORT = 7002
-# A node is reported as the leader only if a majority has responded to it within this many milliseconds. Raft followers
-# refuse to vote for another candidate during that time (Raft thesis, section 4.2.3).
+# A node that claims leadership may already have been replaced. So it counts as the leader only if a majority has
+# responded to it within this many milliseconds. No other leader can have been elected in that time, because followers
+# that have just heard from a leader refuse to vote (Raft thesis, section 4.2.3).
 MIN_LEADERSHIP_MS = 300
 
 

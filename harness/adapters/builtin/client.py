@@ -29,8 +29,8 @@ class StoreClient(AdapterClient):
         node = replace(self._group.nodes_by_name[attempt.node], seconds=attempt.time / SECOND)
         request = attempt.request
         headers = {"Idempotency-Key": request.key} if request.key else {}
-        # Start a new trace for each HTTP request. `Unreachable` then means that this one request was never sent,
-        # whatever the operation sent before.
+        # `http_request` raises `Unreachable` ("nothing was sent") only for the first request of an operation. This
+        # client needs that information for every request, so it declares each one to be a new operation.
         begin_operation()
         try:
             response = http_request(node, request.method, request.path, request.content, headers)

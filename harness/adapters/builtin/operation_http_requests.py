@@ -22,15 +22,16 @@ STATE_MISMATCH_ERRORS = frozenset({"key-not-found", "conditions-failed", "cas-mi
 """These errors are regular results: the store works, but its state is not the one that the request expected."""
 READ_OPERATIONS = frozenset({"read", "peek", "elements", "members", "read-pair", "total", "contains", "balances"})
 """These operations change nothing, and therefore need no session."""
-# In the path of a request, this placeholder is replaced with the highest log index that the client has seen.
+# A stale read tells the node the highest log index that this client has seen, so that it gets no older state. The
+# read's URL contains this placeholder, which is replaced with that index when the request is sent.
 HIGHEST_SEEN_INDEX = "{seen}"
 # The `pair` workload updates two keys atomically. The pair "x" is stored under the keys "x.a" and "x.b".
 PAIR_KEY_SUFFIXES = (".a", ".b")
 OPEN_SESSION_REQUEST = HttpRequest("POST", "/sessions")
 OPEN_SESSION_ATTEMPT_TIMEOUT_NS = SECOND
 MAX_CAS_RETRIES = 8  # A read-modify-write operation gives up after losing the race against other clients this often.
-# A lock with fencing tokens stores this placeholder as its holder. No client id is needed, because the token identifies
-# the holder.
+# The key of a lock normally stores who holds it. For a lock with fencing tokens, the token already identifies the
+# holder, so this constant is stored instead of a client id.
 ANONYMOUS_HOLDER = 1
 
 OperationScript = Generator[HttpRequest, Any, Any]
@@ -47,10 +48,10 @@ _encode_json = msgspec.json.encode
 
 
 class OperationRejectedError(Exception):
-    """The operation failed without effect because of the stored data, for example because a lock is held.
+    """The operation had no effect because the stored data did not allow it, for example because a lock is held.
 
-    The exception's message becomes the operation's error code. If the message is empty, the error in the store's last
-    response is used.
+    The history records the exception's message as the operation's error. If the message is empty, it records the error
+    from the store's last response instead.
     """
 
 
@@ -115,7 +116,10 @@ def _cas_pair_request(pair: str, value: Any) -> HttpRequest:
 
 
 def _single_update_script(build_request: Callable[[str, Any], HttpRequest]) -> ScriptFactory:
-    """Returns a generator function for an update that needs one HTTP request and has no result."""
+    """Implements an update that consists of one HTTP request and returns nothing.
+
+    Returns a generator function that yields the request from `build_request`, and raises if the store rejects it.
+    """
 
     def send_update(key: str, value: Any) -> OperationScript:
         if not (yield build_request(key, value)):
@@ -314,7 +318,11 @@ OPERATIONS = frozenset(REQUESTS)
 
 
 def parse_response(node: str, status: int, content: bytes) -> Got:
-    """Decodes an HTTP response. If a transaction's conditions were false, reports that it certainly had no effect."""
+    """Decodes an HTTP response of the built-in store.
+
+    The store responds with 200 even if a transaction did nothing because its conditions were false. That response is
+    converted to a definite failure.
+    """
     response = understood(node, status, content)
     if response.status == STATUS_OK and response.body.get("succeeded") is False:
         return Got(node, STATUS_REJECTED, "conditions-failed", definite=True, body=response.body)
@@ -322,7 +330,10 @@ def parse_response(node: str, status: int, content: bytes) -> Got:
 
 
 def _mark_as_without_effect(attempts: Sequence[Got]) -> list[Got]:
-    """Marks requests as certainly without effect on the data, such as the requests that open a session."""
+    """Marks HTTP requests as unable to have changed the data, such as the requests that open a session.
+
+    A timeout of such a request then does not make the outcome of the whole operation unknown.
+    """
     return [msgspec.structs.replace(attempt, sent=False, definite=attempt.status > 0) for attempt in attempts]
 
 
@@ -334,16 +345,17 @@ def _to_operation_attempts(attempts: Sequence[Got]) -> tuple[OperationAttempt, .
 
 
 def _has_regular_result(attempts: Sequence[Got], *, is_get: bool) -> bool:
-    """Returns whether the operation can continue after a request, because the request's outcome is known.
+    """Returns whether a request got a clear response, so that the operation's next step can build on it.
 
-    That is so if the request succeeded, or if it certainly failed because of the stored value (a compare-and-set
-    mismatch, for example).
+    A success is clear. So is a failure that the stored value caused, such as a compare-and-set mismatch, unless an
+    earlier attempt of the same request may have taken effect.
     """
     if not attempts:
         return False
     if attempts[-1].status == STATUS_OK:
         return True
-    # A compare-and-set mismatch on a retry is ambiguous: an earlier attempt may have succeeded and changed the value.
+    # Suppose that a compare-and-set times out, and its retry reports a mismatch. The first attempt may have succeeded
+    # and caused that mismatch. So a mismatch is trusted only for a read, or if no attempt can have had an effect.
     return attempts[-1].error in STATE_MISMATCH_ERRORS and (is_get or all(attempt.harmless for attempt in attempts))
 
 
@@ -399,8 +411,8 @@ class StoreSession(Asker):
             if _has_regular_result(new_attempts, is_get=is_get):
                 response = attempts.pop()
             elif not is_resend:
-                # A failed request ends the operation. The exception is a deliberate duplicate of a request that has
-                # already succeeded.
+                # A failed request ends the operation, unless it is the second send of `append-twice`. That operation
+                # repeats a successful request on purpose, so it has succeeded whatever happens to the repetition.
                 return _to_operation_attempts(attempts)
 
     def _send_request(
@@ -408,8 +420,8 @@ class StoreSession(Asker):
     ) -> Plan[list[Got]]:
         """Sends one HTTP request of an operation, with retries.
 
-        An update carries a sequence number, by which the store detects duplicates. A deliberate duplicate (`is_resend`)
-        reuses the previous number.
+        Each update gets a new sequence number, so that the store can recognize its retries and apply it only once. With
+        `is_resend`, the request reuses the previous number, to test that the store ignores such a duplicate.
         """
         idempotency_key, first_node = "", self._home
         if http_request.method != "GET":

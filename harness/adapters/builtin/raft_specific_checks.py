@@ -33,7 +33,7 @@ def classify_builtin_node_exit(exit_code: int | None, last_lines: Sequence[str])
 BUILTIN_HOOKS = StoreSpecificChecks(
     classify_exit=classify_builtin_node_exit,
     extra_checks=frozenset({ExtraCheck.RAFT_DISKS, ExtraCheck.MAJORITY_WRITES}),
-    # The default settings of a run already suit this store, which supports every fault type.
+    # The default workloads, faults and timeouts were chosen for this store, so they need no adjustment.
     needs_plan_fitting=False,
     no_leader_advice=None,
 )

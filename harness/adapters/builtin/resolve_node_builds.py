@@ -46,7 +46,8 @@ NODE_FOLDERS = ("raftnode", "requirements")
 # The harness supports these versions of a node's command line, HTTP API and event format, newest last. The node-to-node
 # protocol and the disk format are not listed, because all nodes of a run come from the same build.
 SUPPORTED_FORMAT_VERSIONS = {"cli": (1, 2), "http": (1,), "events": (1,)}
-# These options make a node print its Raft events. Builds with command line version 1 print them by default.
+# These options make a node print its Raft events. Old builds, which have version 1 of the node's command line, print
+# the events without being asked.
 EVENT_OPTIONS = ("--events", "/dev/stdout")
 # The simulator's own source code is in these paths. A change to it can change the outcome of a simulated run.
 SIMULATOR_SOURCE_PATHS = (
@@ -58,7 +59,8 @@ SIMULATOR_SOURCE_PATHS = (
     "harness/cluster.py",
     "workloads",
 )
-# If this process has imported the `raftnode` package from a git revision, this environment variable names that build.
+# To simulate an old git revision of the node, the harness starts a subprocess that imports that revision's `raftnode`
+# package. This environment variable tells the subprocess which revision it has, as "git:REV".
 LOADED_REVISION_VARIABLE = "SPLITBRAIN_LOADED"
 FAILPOINT_ENVIRONMENT = {"RAFTNODE_POINTS": "1"}  # This variable enables the node's failpoints.
 OS_DISPLAY_NAMES = {"Darwin": "macOS"}
@@ -73,18 +75,19 @@ class NodeBuild(msgspec.Struct, frozen=True):
     argv: tuple[str, ...]  # `argv` is the start of a node's command line on this machine. It is empty for an image.
     env: dict[str, str]
     source: Path | None  # `source` is the folder that contains raftnode/, or None for an image.
-    # These extra command line options belong to the build. `argv` already ends with them.
+    # These options select the build's behaviour, such as `--build bug:vote-twice`. `argv` already includes them. They
+    # are also kept separately, because a node in a container does not use `argv`.
     node_options: tuple[str, ...]
     image: str  # This is the id of the container image, or "" if no image has been built from `source` yet.
-    # `facts` is saved with each run. It holds the build's `name`, a `digest` of the node's code, the git `revision`,
-    # and whether the working tree is `dirty`. For a container image, the digest is the image id and there is no
-    # revision.
+    # `facts` is saved with each run, to record which code was tested. It holds the build's `name`, a hash of the node's
+    # code (`digest`), the git `revision`, and whether there were uncommitted changes (`dirty`). For a container image,
+    # `digest` is the image id, and there is no revision.
     facts: dict[str, Any]
     event_options: tuple[str, ...] = EVENT_OPTIONS  # These options make a node write its events to standard output.
 
 
 def planted_bugs() -> Collection[Bug]:
-    """Returns the bugs that can be planted into the node of this working tree."""
+    """Returns the deliberate bugs that `--build bug:NAME` can turn on in the built-in store."""
     return BUGS.values()
 
 
@@ -112,17 +115,17 @@ def validate_build_for_simulator(build: str) -> None:
 
 
 def get_simulator_overrides_for_bug(build: str) -> dict[str, Any]:
-    """Returns the simulator parameters, such as the clock drift, that must be fixed to test a planted bug.
+    """Returns the simulator parameters that need a specific value to test a deliberate bug (`--build bug:NAME`).
 
-    A simulated chaos run would otherwise choose these parameters at random.
+    A simulated chaos run normally picks parameters such as the clock drift at random. These values replace its picks.
     """
     bug = BUGS.get(build.removeprefix("bug:"))
     overrides: dict[str, Any] = {}
     if bug is None:
         return overrides
     if bug.build.limits.lease_drift:
-        # Keep the clock drift within the bound that leader leases assume. With more drift, even a correct node could
-        # serve stale reads.
+        # Leader leases are safe only if the clock drift stays within a bound, so keep the simulated drift within it.
+        # With more drift, even a correct node could serve stale reads, and a violation would not prove the bug.
         overrides["lease_drift"] = bug.build.limits.lease_drift
     if bug.build.limits.snapshot_entries != Limits().snapshot_entries:
         overrides["compacts"] = True
@@ -152,7 +155,11 @@ def prepare_build_settings(build_name: str, settings: Mapping[str, Any]) -> dict
 
 
 def _project_repository() -> Repository:
-    """Returns Splitbrain's own git repository. A repository further up belongs to the user, and must not be used."""
+    """Returns Splitbrain's own git repository.
+
+    Its top level must be Splitbrain's own folder. If Splitbrain is installed inside a user's project, git would
+    otherwise find that project's repository in a parent folder.
+    """
     return Repository(PROJECT_ROOT, "Splitbrain", must_be_top_level=True)
 
 
@@ -236,7 +243,8 @@ def _build_from_source_folder(
         name=build_name,
         # -P keeps the working directory off the module path, so that the node is always imported from `source`.
         argv=(sys.executable, "-P", "-m", "raftnode", *node_options),
-        # Nodes restart often, so they must cache their bytecode even if the user's environment forbids that.
+        # Clear PYTHONDONTWRITEBYTECODE in case the user has set it. Nodes restart often, and without cached bytecode
+        # each start would compile the code again.
         env={"PYTHONPATH": str(source), "PYTHONDONTWRITEBYTECODE": ""},
         source=source,
         node_options=node_options,

@@ -79,7 +79,9 @@ class Maelstrom(System):
     def __init__(self) -> None:
         self._msg_ids: dict[str, itertools.count[int]] = defaultdict(lambda: itertools.count(TOPOLOGY_MSG_ID + 1))
         self._thread_state = threading.local()
-        self.services: Services | None = None  # The services run only in the client process of the first node.
+        # Maelstrom's services, such as `lin-kv`, must exist only once in the cluster. They run in the first node's
+        # client process, so this stays None in all other processes.
+        self.services: Services | None = None
 
     def prepare(self) -> Mapping[str, Any]:
         """Makes the paths in the command absolute, because each node runs in its own folder."""
@@ -111,7 +113,7 @@ class Maelstrom(System):
         return [sys.executable, "-I", "-S", RELAY, json.dumps(relay_settings)]
 
     def begin(self, nodes: Sequence[Node]) -> None:
-        """Checks that the program supports the workload."""
+        """Sends a test request, and raises `AdapterError` if the program responds that it lacks this workload."""
         workload, *other_workloads = self.settings["workloads"]
         if other_workloads or workload not in WORKLOADS:
             choices = ", ".join(WORKLOADS)
@@ -273,9 +275,11 @@ class Maelstrom(System):
 
 
 def json_to_scalar(value: Any) -> int | str:
-    """Converts any JSON value to an integer or a string, such that different values stay different.
+    """Converts any JSON value to an integer or a string, without mapping two different values to the same result.
 
-    Integers and most strings are unchanged. A string that looks like JSON or starts with a quote is quoted.
+    Integers and most strings are unchanged. Other values become their JSON text, so the list [1] becomes "[1]". The
+    string "[1]" must then become something else, so it is wrapped in single quotes. So is any other string that is
+    valid JSON or already starts with a single quote.
     """
     if isinstance(value, str):
         try:
@@ -296,7 +300,7 @@ def json_to_scalars(value: Any) -> Any:
 def key_number(key: str) -> int:
     """Converts a key to the integer that Maelstrom programs expect, such as "r12" to 12.
 
-    The letters only identify the workload, and a run has just one workload.
+    Dropping the letters cannot make two keys collide. The letters name the workload, and a Maelstrom run has only one.
     """
     return int(key.lstrip(ascii_lowercase))
 

@@ -19,7 +19,8 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from functools import partial
 from typing import Any
 
-# MESSAGE_TTL_SECONDS is shorter than a partition, but longer than the message delays on a busy machine.
+# A message between nodes is dropped if it is older than this. The time is shorter than a partition, so that a partition
+# loses messages instead of only delaying them. It is longer than the delays on a busy machine.
 MESSAGE_TTL_SECONDS = 1.5
 RECONNECT_INTERVAL_SECONDS = 0.05
 SLOW_INIT_WARNING_SECONDS = 10.0
@@ -51,7 +52,8 @@ class MessageLog:
         """Logs an outgoing message, and returns its timestamp in ns. Sender and timestamp identify a message."""
         now_ns = time.monotonic_ns()
         body = {name: _truncate_field(value) for name, value in message["body"].items()}
-        # Nodes may use any JSON value as a message id, but the report needs hashable ids to match replies.
+        # The report pairs requests with replies by using their message ids as dict keys. A program may use a list or an
+        # object as an id, which cannot be a dict key, so convert those to text.
         for name in MSG_ID_FIELDS & body.keys():
             if isinstance(body[name], list | dict):
                 body[name] = json.dumps(body[name])
@@ -75,7 +77,11 @@ class MessageLog:
 
 
 def _actual_sender(message: Mapping[str, Any]) -> str:
-    """Returns the node that sent a message. That differs from `src` if a node forwards a client's request unchanged."""
+    """Returns who really sent a message.
+
+    That is usually `src`. But if a node forwards a client's request unchanged, `src` still names the client. So the
+    relay adds the field `by`, which names the node, to each message that a program sends.
+    """
     return str(message.get("by") or message["src"])
 
 
@@ -197,8 +203,8 @@ class MaelstromRelay:
                 if time.monotonic_ns() - message["sent"] > ttl_seconds * 1e9:
                     continue
                 if message["dest"] != self._name:
-                    # The message is a peer's reply to one of this node's clients, whose request was forwarded. Pass it
-                    # on.
+                    # The message is addressed to a client. This node has forwarded that client's request to a peer, and
+                    # the peer has replied. Pass the reply on to the client.
                     _send_reply(self._client_connections, message)
                     continue
                 self._reply_connections[message["src"]] = writer
@@ -305,7 +311,7 @@ async def main() -> None:
     os._exit(await run_program(json.loads(sys.argv[1])))
 
 
-# The following aliases keep users' copies of the adapter from earlier releases working.
+# Users may have copied the Maelstrom adapter of an earlier release. Such copies still use these old names.
 Diary = MessageLog
 HARNESS = HARNESS_CLIENT
 TOPOLOGY = TOPOLOGY_MSG_ID

@@ -35,7 +35,10 @@ Service = Callable[[str, Body], Body]
 
 
 def apply_kv_request(state: KvState, request: Body) -> tuple[KvState, Body]:
-    """Returns the next state and the response. After a read or an error, the state is the same object as before."""
+    """Applies a read, write or compare-and-set to a key-value state. Returns the new state and the response.
+
+    `state` is never modified. After a read or an error, that same object is returned as the new state.
+    """
     kind = request.get("type")
     key = _canonical_json(request.get("key"))
     if kind == "write":
@@ -63,9 +66,12 @@ def _error_body(code: int, text: str) -> Body:
 class SequentialKv:
     """Implements Maelstrom's sequentially consistent key-value service, `seq-kv`.
 
-    The service keeps `state_count` recent versions of its data, and may serve a read from any of them. A client never
-    sees an older version than it has seen before. A write of a value that the chosen version already has is treated
-    like a read. With a `state_count` of 1, the service is linearizable (`lin-kv`).
+    The service returns stale data on purpose. It keeps the last `state_count` versions of its data, and runs each
+    request against a random one, but never an older one than the same client has already seen. If the request would
+    change that version, it runs against the newest version instead. A write of the value that the random version
+    already holds changes nothing, so it is not applied to the newest version.
+
+    With a `state_count` of 1, the service is linearizable (`lin-kv`).
     """
 
     def __init__(self, rng: Random, state_count: int = SEQ_KV_STATE_COUNT) -> None:
@@ -79,7 +85,8 @@ class SequentialKv:
         version = self._rng.randint(oldest_version, self._newest_version)
         old_state = self._states[version - self._newest_version - 1]
         new_state, response = apply_kv_request(old_state, request)
-        # The request changes data, so it must run against the newest state instead of an old one.
+        # The request was tried on a random, possibly old version of the data. If it changed that version, it is an
+        # update. Updates must build on the newest version, so run it again there.
         if new_state != old_state:
             new_state, response = apply_kv_request(self._states[-1], request)
             if new_state != self._states[-1]:
@@ -91,10 +98,11 @@ class SequentialKv:
 
 
 class LastWriteWinsKv:
-    """The service `lww-kv`: two replicas, each with a logical clock. Each request goes to a random replica.
+    """Implements Maelstrom's last-write-wins key-value service, `lww-kv`, which can lose writes and serve stale reads.
 
-    Before a request, one replica may copy the entries that are newer in the other one. The clocks are independent, so
-    the earlier of two writes may win.
+    There are two replicas, and each request goes to a random one. Each replica timestamps writes with its own logical
+    clock. Now and then, one replica copies the entries that have a higher timestamp in the other one. The clocks
+    advance independently, so an earlier write can have the higher timestamp and replace a later write.
     """
 
     def __init__(self, rng: Random) -> None:

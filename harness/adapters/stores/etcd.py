@@ -20,7 +20,9 @@ from splitbrain.harness.adapters.resolve_store_executable import resolve_program
 PEER_PORT = 2380
 TRIES = 100  # An append makes at most this many attempts if other clients keep changing the list.
 LEASE_SECONDS = 2
-LOCK_SECONDS = 10.0  # Lock operations use this long timeout, so that they keep waiting while a fault pauses their node.
+# Operations that use etcd's lock get this long timeout. A client must not give up while a fault pauses its node,
+# because the test is about what happens when it continues after its lease has expired.
+LOCK_SECONDS = 10.0
 DEFAULTS: Mapping[str, Any] = {
     "program": "etcd",
     # The following settings are passed only if they are set, because etcd's own defaults differ between releases.
@@ -75,9 +77,10 @@ class Etcd(System):
     maintenance: Sequence[str] = ("compact", "defragment", "download_snapshot", "move_leader")
 
     def __init_subclass__(cls) -> None:
-        """Turns off the randomization of settings for subclasses that override `prepare` or `environment`.
+        """Stops runs from picking random settings for a subclass that overrides `prepare` or `environment`.
 
-        This adapter passes its settings to etcd through those two members. An override might ignore the settings.
+        Those two members pass the settings on to etcd. If a subclass replaces one, a randomly picked setting might
+        never reach etcd, although the run would report it. A subclass can still declare `varied` itself.
         """
         super().__init_subclass__()
         if "varied" not in vars(cls) and ("prepare" in vars(cls) or callable(cls.environment)):
@@ -184,7 +187,7 @@ class Etcd(System):
         return True
 
     def swap(self, node: Node, key: str, met: Mapping[str, str], value: str) -> bool:
-        """Writes `value` if the key meets the etcd condition `met`. Returns whether the value was written."""
+        """Writes `value` in a transaction if the key passes the etcd comparison `met`. Returns whether it did."""
         compare = {"key": to_base64(key), "result": "EQUAL", **met}
         put = {"requestPut": {"key": to_base64(key), "value": to_base64(value)}}
         return bool(self.call(node, "kv/txn", {"compare": [compare], "success": [put]}).get("succeeded"))

@@ -3,7 +3,7 @@
 # ///
 """The adapter for MariaDB with Galera: registers, lists and transactions.
 
-Every node accepts updates, so each client reads and writes at its home node.
+Every node accepts updates, so clients need not look for a leader. Each one uses the node to which it is assigned.
 """
 
 from __future__ import annotations
@@ -24,9 +24,12 @@ PROVIDER = "/usr/lib/galera/libgalera_smm.so"
 CONFLICTS = {ER.LOCK_DEADLOCK, ER.CHECKREAD}
 JOIN_SECONDS = 90
 
-# This script starts a node. On the first start, every node gets the same empty database and the same saved Galera
-# membership. The cluster then looks as if it had crashed as a whole, so no node needs a state transfer.
-# After a kill, the script recovers the replication position from InnoDB, as Debian's service does.
+# This script starts a node.
+# Normally, one Galera node starts first, and the others copy its data. To avoid those copies, the first start gives
+# every node the same empty database, and state files that list all nodes as members. To Galera, that looks like an
+# existing cluster that is restarting after all its nodes have crashed.
+# After a kill, the script asks InnoDB for the last replicated transaction, and passes it to the server, as Debian's
+# service does.
 START = r"""
 server="mariadbd --defaults-file=$PWD/my.cnf"
 if [ ! -e started ]; then
@@ -39,23 +42,27 @@ position=$($server --wsrep-recover --log-error=$PWD/recovery.log
   sed -n 's/.*Recovered position: *//p' recovery.log | tail -1)
 exec $server ${position:+--wsrep-start-position=$position}
 """
-# Clients connect as root from other addresses. `skip-grant-tables` would allow that too, but then mariabackup fails,
-# and a node that needs a state snapshot transfer can never rejoin.
+# This SQL lets clients log in as root from any address. The option `skip-grant-tables` would be simpler, but it breaks
+# mariabackup. Galera needs that tool to copy the database to a node that has fallen far behind, so such a node could
+# never rejoin.
 USERS = "flush privileges;\ncreate user root@'%';\ngrant all on *.* to root@'%';\n"
 STATE = "# GALERA saved state\nversion: 2.1\nuuid: {}\nseqno: 0\nsafe_to_bootstrap: 0\n"
 VIEW = "my_uuid: {}\n#vwbeg\nview_id: 3 {} 1\nbootstrap: 0\n{}#vwend\n"
 
 
 def uuid(number: int) -> str:
-    """Returns a UUID whose first field is unique, as in real ones. Galera's log names nodes by that field."""
+    """Returns a made-up UUID that is the same for each `number`.
+
+    Galera's log abbreviates a node's UUID to its first field, so that field contains the number too.
+    """
     return f"5b6c{number:04}-0000-11ee-8000-{number:012}"
 
 
 class MariaDB(System):
     """The adapter for a Galera cluster, for which MariaDB documents "a distributed variant of Snapshot Isolation".
 
-    The source is mariadb.com/docs, "Known Limitations". That page also lists lost updates, which snapshot isolation
-    forbids, as a known anomaly.
+    The quote is from mariadb.com/docs, "Known Limitations". Snapshot isolation forbids lost updates, but the same page
+    admits that Galera can lose them. So a run that finds a lost update confirms a known limitation.
     """
 
     port = 3306
@@ -111,7 +118,8 @@ class MariaDB(System):
         if self.settings["snapshot"] != "default":
             settings["innodb_snapshot_isolation"] = self.settings["snapshot"]
         lines = "\n".join(f"{name} = {value}" for name, value in settings.items())
-        # The archive of state transfer logs is turned off, because it would be written to /tmp.
+        # After copying the database to another node, Galera would archive the copy's logs in /tmp. `sst-log-archive =
+        # 0` turns that off.
         (node.data / "my.cnf").write_text(f"[sst]\nsst-log-archive = 0\n[mysqld]\n{lines}\n")
         (node.data / "users.sql").write_text(USERS)
         (node.data / "grastate.dat").write_text(STATE.format(uuid(0)))

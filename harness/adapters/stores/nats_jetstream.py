@@ -38,7 +38,8 @@ jetstream {{ store_dir: "{node.data}", max_memory_store: 64M, max_file_store: 1G
 CLUSTER = 'cluster {{ name: splitbrain, listen: "{node.host}:6222", routes: [{routes}] }}'
 START_SECONDS = 90
 API_SECONDS = 5
-# JetStream uses the status 404 both for a missing message and for a missing stream (10059). Only the codes differ.
+# This error code means that a stream has no such message. The status 404 is not enough to tell, because JetStream also
+# uses it if the whole stream is missing (error code 10059).
 NO_MESSAGE_FOUND = 10037
 ENCRYPTION_KEY = "a key for tests, not a secret"
 DEFAULTS: Mapping[str, Any] = {
@@ -48,7 +49,8 @@ DEFAULTS: Mapping[str, Any] = {
     "compression": ("none", "s2"),  # JetStream compresses a stream's files. NATS 2.9 ignores this setting.
 }
 FILLER = bytes(1_000_000)  # A filler message is just below NATS's limit on the message size.
-# JetStream starts a new file for a stream after at most 8 MB. This many filler messages force it to do so.
+# The `purge` action publishes this many filler messages of 1 MB, to make JetStream start a new file for the stream.
+# JetStream does that after at most 8 MB.
 FILLER_COUNT = 9
 
 Successors = dict[int, Mapping[str, Any] | None]
@@ -59,7 +61,8 @@ async def find_message(connection: Client, stream: str, **query: Any) -> RawStre
     try:
         return await connection.jetstream().get_msg(stream, **query)
     except NotFoundError as error:
-        # The response to a direct get has no error code. If the stream is missing, no server responds to it at all.
+        # A "direct get" (a read that any replica may serve) reports "not found" without an error code. That can only
+        # mean a missing message, because for a missing stream no server would respond at all.
         if error.err_code == NO_MESSAGE_FOUND or query.get("direct"):
             return None
         raise
@@ -127,15 +130,16 @@ class Connected(NamedTuple):
 
 
 class Nats(System):
-    """The base of the NATS adapters.
+    """The base class of the NATS adapters, whose reads are allowed to be stale.
 
-    NATS documents linearizable writes, but does not guarantee read-your-writes: docs.nats.io, "JetStream".
+    NATS documents that writes are linearizable, but that a client may not read its own writes (docs.nats.io,
+    "JetStream").
     """
 
     port = 4222
     packages = ("nats-server",)
     consistency_model = STALE_READS
-    time_scale = 4.0  # Electing a new leader takes up to nine seconds.
+    time_scale = 4.0  # Faults last four times as long as usual, because electing a new leader takes up to nine seconds.
     survives_power_cuts = False  # By default, NATS syncs only every two minutes: docs.nats.io, "Syncing data to disk".
     stream_name = "splitbrain"
     filler_subject = "splitbrain.filler"
@@ -151,8 +155,8 @@ class Nats(System):
             self.survives_power_cuts = True
         if self.settings.get("node_count") == 1:
             self.time_scale = 1.0  # A single node never has to elect a leader.
-            # In a cluster of one node, all clients run in one process and cannot fail over. Use a longer timeout,
-            # because on a busy machine that process would otherwise spend all its time reconnecting.
+            # With one node, all clients run in one process, and have no other node to try. On a busy machine, a short
+            # timeout would make them time out and reconnect all the time, so use a longer one.
             self.client_timeout_seconds = 3.0
         return resolve_program(self.settings)
 
@@ -229,8 +233,8 @@ class Nats(System):
             await call_api(connection, f"STREAM.PURGE.{self.stream_name}", {"filter": self.filler_subject})
 
     async def dial(self, node: Node) -> Client:
-        # nats-py retries the initial connection for two minutes, even with `allow_reconnect=False`. So limit it to one
-        # retry. A limit of 0 would mean "unlimited".
+        # nats-py retries the initial connection for two minutes, even with `allow_reconnect=False`. So allow only one
+        # retry. Retries cannot be turned off completely, because nats-py reads a limit of 0 as "unlimited".
         return await nats.connect(
             f"nats://{node.address}", allow_reconnect=False, max_reconnect_attempts=1, reconnect_time_wait=0
         )
@@ -285,9 +289,10 @@ class NatsStream(Nats):
 
     @cached_property
     def last_starts(self) -> dict[str, list[int]]:
-        """Caches, for each list, the message sequence numbers that the last read had to request one by one.
+        """For each list, the sequence numbers from which the last read asked NATS for "the next message".
 
-        The next read of that list requests all of them at once, which is faster.
+        NATS returns one message for each request, and the response determines the next request. With these cached
+        numbers, the next read can send all those requests at once instead of one after another.
         """
         return {}
 

@@ -60,7 +60,7 @@ class OvsdbConnection:
                 raise NotDone(result["error"], final=True)
 
     def says(self, what: str) -> bool:
-        """Returns a flag from the server's status table. `what` is "leader", or "connected" (to a majority)."""
+        """Returns whether the server considers itself "leader", or "connected" to a majority. `what` selects which."""
         rows = self.select("_Server", table="Database", where=[["name", "==", "Test"]], columns=[what])
         return any(row[what] for row in rows)
 
@@ -81,7 +81,8 @@ class Ovsdb(System):
 
     port = 6641
     packages = ("openvswitch-common",)
-    client_timeout_seconds = 10.0  # Clients wait long enough to see the result of a transaction that a server retries.
+    # A server may retry a transaction internally. The long timeout lets clients wait for the final result.
+    client_timeout_seconds = 10.0
 
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
         (node.data / "schema").write_text(json.dumps(SCHEMA))
@@ -104,7 +105,7 @@ class Ovsdb(System):
             time.sleep(0.1)
 
     def has_joined(self, node: Node) -> bool:
-        # A server closes its connections when it joins the cluster.
+        # An OSError here only means "not yet": a server drops its client connections at the moment when it joins.
         with suppress(OSError), closing(OvsdbConnection(node)) as client:
             return client.says("connected")
         return False
@@ -146,7 +147,7 @@ class Ovsdb(System):
         return True
 
     def append(self, client: OvsdbConnection, key: str, element: str) -> None:
-        """Reads the list and writes it back with the new element. Starts over after a conflicting update."""
+        """Appends by reading the list and compare-and-setting it. Retries if another client changed it in between."""
         for _ in range(TRIES):
             old_list = self.read(client, key)
             if self.cas(client, key, old_list, f"{old_list} {element}" if old_list else element):

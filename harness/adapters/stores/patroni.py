@@ -34,12 +34,13 @@ APPEND_STATEMENT = (
 class Patroni(System):
     """The adapter for PostgreSQL with Patroni's automatic failover.
 
-    In PostgreSQL, a statement sees everything that was committed before it began. A transaction sees one snapshot.
+    The store is checked for strong snapshot isolation, which follows from two documented guarantees:
+    - A PostgreSQL transaction reads one snapshot, which includes everything that was committed before it began
+      (postgresql.org/docs, "Transaction Isolation").
+    - With `synchronous` set to "on" or "strict", a failover loses no acknowledged commit (patroni.readthedocs.io,
+      "Replication modes").
 
-    In both synchronous modes, a failover loses no acknowledged commit. In asynchronous mode it may, so a
-    violation with `--set synchronous=off` shows what that mode costs, not a bug.
-
-    The sources are postgresql.org/docs, "Transaction Isolation", and patroni.readthedocs.io, "Replication modes".
+    With `--set synchronous=off`, a failover may lose commits. A violation is then expected, and is not a bug.
     """
 
     port = 5432

@@ -26,12 +26,16 @@ SNAPSHOT_ENTRIES = 5000  # By default, PySyncObj takes a snapshot after this man
 
 
 class PySyncObj(System):
-    """The adapter for PySyncObj with local reads, as in the library's examples. It is checked for linearizability."""
+    """The adapter for PySyncObj, in which each node serves reads from its own copy, as in the library's examples.
+
+    Such reads can be stale, so the check for linearizability can be expected to find violations.
+    """
 
     port = CLIENT_PORT
     time_scale = 2.0  # An election takes more than a second.
     survives_power_cuts = False  # PySyncObj syncs neither its journal nor its snapshots.
-    # Each node runs this file as a script, so pass on the module path that contains the PySyncObj library.
+    # Each node runs this file in a new Python process, which must be able to import PySyncObj. The harness has
+    # installed that library into a folder on this process's `sys.path`, so pass that path on.
     environment: Mapping[str, str] = {"PYTHONPATH": os.pathsep.join(sys.path)}
     # `snapshot_entries` sets PySyncObj's option logCompactionMinEntries.
     settings: Mapping[str, Any] = {"snapshot_entries": SNAPSHOT_ENTRIES}

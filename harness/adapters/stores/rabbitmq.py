@@ -17,8 +17,9 @@ from splitbrain.harness.adapters.api import Node, OutcomeUnknown, System
 
 HEARTBEAT_SECONDS = 5  # RabbitMQ recommends no shorter heartbeat interval.
 
-# RabbitMQ 4 drops a message after 20 deliveries by default, which would look like a loss. It accepts -1 for
-# "unlimited", but 3.x rejects negative limits.
+# By default, RabbitMQ 4 drops a message that was delivered 20 times without an acknowledgement. The checker would
+# report that as a lost message, so raise the limit. A huge number is used instead of -1 ("unlimited"), because RabbitMQ
+# 3.x rejects negative limits.
 QUEUE_ARGUMENTS = {"x-queue-type": "quorum", "x-delivery-limit": 2**31 - 1}
 
 # This shell script locates the RabbitMQ server. It runs on the node, because the harness cannot see files inside a

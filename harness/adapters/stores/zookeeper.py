@@ -37,7 +37,8 @@ FLAGS = (
 SESSION_SECONDS = 4.0
 PROBE_INTERVAL_SECONDS = 0.1
 PROBE_LOCKS: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)  # Each server's address has one lock.
-# The adapter counts the deletions of each register under this znode. The count is the version of a child znode.
+# `cas` must notice if a register was deleted and recreated, so the adapter counts deletions. Each deletion of a key
+# also writes to the znode /deletions/KEY, whose version number therefore is the count.
 DELETIONS = "/deletions"
 DEFAULTS: Mapping[str, Any] = {
     "home": "",  # This is the folder of an unpacked release or Debian package. "" selects the installed ZooKeeper.
@@ -49,9 +50,10 @@ DEFAULTS: Mapping[str, Any] = {
     # With -1, the leader always sends a snapshot.
     "snapshot_size_factor": 0.33,
     "snapshot_compression": ("none", "gz"),
-    # If `purge_hours` is above 0, a starting server also deletes all but three snapshots, and their logs.
-    # This setting is not randomized, because ZooKeeper does not fsync its periodic snapshots. With purging and a small
-    # `snap_count`, a power cut could destroy all three remaining snapshots.
+    # If `purge_hours` is above 0, ZooKeeper deletes all but the three newest snapshots, and the logs of the deleted
+    # ones. It does so periodically and at each start.
+    # Runs never turn this on at random, because it can lose data. ZooKeeper does not fsync its periodic snapshots. With
+    # a small `snap_count`, all three remaining ones may be so recent that a power cut destroys them.
     "purge_hours": 0,
 }
 CONFIG_KEYS = {
@@ -76,7 +78,7 @@ def class_path_of(home: Path) -> str:
 
 
 def read_status(node: Node) -> dict[str, str]:
-    """Returns the fields that ZooKeeper's status command `srvr` prints. A server outside a quorum reports none."""
+    """Returns the fields that ZooKeeper's status command `srvr` prints, or {} if the server is not in a quorum."""
     with socket.create_connection((node.host, node.port), node.seconds) as connection:
         connection.sendall(b"srvr")
         return dict(line.rstrip("\n").split(": ", 1) for line in connection.makefile() if ": " in line)
@@ -117,11 +119,11 @@ def count_deletions(client: KazooClient, key: str) -> int:
 
 
 class ZooKeeperClient(KazooClient):  # type: ignore[misc]
-    """A ZooKeeper client whose reads never go back in time, even across reconnects.
+    """A ZooKeeper client that never reads an older state than before, even after reconnecting to another server.
 
-    All clients in this process share the highest transaction id (zxid) that any of them has seen. A server that lags
-    behind this zxid refuses the connection. kazoo's own zxid is not enough, because the harness creates a new client
-    after each failure.
+    When a client connects, it sends the highest transaction id (zxid) that it has seen, and a server that is further
+    behind refuses it. kazoo keeps this zxid in the client object. But the harness creates a new object after each
+    failure, which would forget the zxid. So this class shares one zxid among all clients in the process.
     """
 
     newest = 0
@@ -204,7 +206,9 @@ class ZooKeeper(System):
         return str(value.decode())
 
     def write(self, client: KazooClient, key: str, value: str) -> None:
-        while True:  # Other clients may create and delete the znode between these two requests.
+        # `set` fails if the znode is missing, and `create` fails if it exists. Other clients may create or delete it
+        # between the two calls, so repeat until one succeeds.
+        while True:
             with suppress(NoNodeError):
                 client.set(f"/{key}", value.encode())
                 return
@@ -213,7 +217,9 @@ class ZooKeeper(System):
                 return
 
     def delete(self, client: KazooClient, key: str) -> None:
-        count_deletions(client, key)  # This call creates the deletion counter if it is missing.
+        # The transaction below increments this key's count of deletions by writing to a counter znode. That znode must
+        # exist, and this call creates it if necessary.
+        count_deletions(client, key)
         transaction = client.transaction()
         transaction.delete(f"/{key}")
         transaction.set_data(f"{DELETIONS}/{key}", b"")
@@ -221,10 +227,10 @@ class ZooKeeper(System):
             commit(transaction)
 
     def cas(self, client: KazooClient, key: str, expected: str, value: str) -> bool:
-        """Compares and sets a register, using the version of its znode.
+        """Reads the register, compares its value, and writes the new value if the znode's version is still the same.
 
-        A znode that is deleted and recreated starts at version 0 again. So the write also requires that the register's
-        count of deletions is unchanged.
+        The version alone is not enough, because a znode that is deleted and recreated starts at version 0 again. So the
+        adapter also counts each register's deletions, and the write requires that this count is unchanged too.
         """
         try:
             client.sync(f"/{key}")  # Without a sync, a lagging server could report a false mismatch.
