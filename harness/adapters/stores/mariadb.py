@@ -51,7 +51,7 @@ VIEW = "my_uuid: {}\n#vwbeg\nview_id: 3 {} 1\nbootstrap: 0\n{}#vwend\n"
 
 
 def uuid(number: int) -> str:
-    """Returns a made-up UUID that is the same for each `number`.
+    """Returns a made-up UUID that is derived from `number`.
 
     Galera's log abbreviates a node's UUID to its first field, so that field contains the number too.
     """
@@ -118,8 +118,8 @@ class MariaDB(System):
         if self.settings["snapshot"] != "default":
             settings["innodb_snapshot_isolation"] = self.settings["snapshot"]
         lines = "\n".join(f"{name} = {value}" for name, value in settings.items())
-        # After copying the database to another node, Galera would archive the copy's logs in /tmp. `sst-log-archive =
-        # 0` turns that off.
+        # After copying the database to another node, Galera would archive the copy's logs in /tmp.
+        # `sst-log-archive = 0` turns that off.
         (node.data / "my.cnf").write_text(f"[sst]\nsst-log-archive = 0\n[mysqld]\n{lines}\n")
         (node.data / "users.sql").write_text(USERS)
         (node.data / "grastate.dat").write_text(STATE.format(uuid(0)))
