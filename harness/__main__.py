@@ -71,7 +71,7 @@ HELP = """Find stale reads, lost updates and broken locks in replicated stores.
 Splitbrain starts a cluster, partitions its network and kills its nodes while clients use it, and then checks whether
 the recorded history is linearizable. To test your own store, you write one Python class.
 """
-# A command that is named like a Python keyword needs a module with a different name.
+# A command normally lives in the module of the same name. `try` is a Python keyword, so its module is `try_`.
 MODULE_OVERRIDES = {"try": "splitbrain.harness.commands.try_"}
 
 EXIT_USAGE = 2
@@ -120,7 +120,8 @@ def run_command_line(arguments: list[str]) -> int:
         _print_error("interrupted")
         return EXIT_INTERRUPTED
     except (BrokenPipeError, SystemExit):
-        # A rich console, such as the one that prints --help, raises SystemExit(1) when its reader closes the pipe.
+        # A reader such as `head` has closed the output pipe, which is not a failure of the command.
+        # The library rich, which prints --help, reports a closed pipe as SystemExit(1) instead of BrokenPipeError.
         signals.redirect_to_devnull(1)
         return 0
     except Exception as error:  # noqa: BLE001 - an uncaught exception would exit with 1, which means a violation
@@ -205,7 +206,11 @@ def _placeholder_for_unloaded_command() -> None:
 
 
 def _reflow_help_text(text: str) -> str:
-    """Joins the lines of each paragraph, and writes the examples with the path by which the user runs Splitbrain."""
+    """Prepares a help text for display.
+
+    The lines of each paragraph are joined, so that the terminal can wrap them. In example commands, `splitbrain` is
+    replaced by the path that the user typed, such as `./splitbrain`.
+    """
     text = re.sub(r"(?<=\S)\n(?=\S)", " ", text)
     return re.sub(r"\n+  splitbrain ", lambda _: f"\n  {escape(PROGRAM)} ", text)
 

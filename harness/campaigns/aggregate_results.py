@@ -57,7 +57,8 @@ class FailureBucket(msgspec.Struct):
     cell: int
     example: FailureExample
     runs: int = 0
-    # The failing runs are simulated again with different random timing. This counts the symptoms that then appear.
+    # One bug can show different symptoms, depending on timing. So failing runs are simulated again with other random
+    # timing, and this counts how often each symptom appeared. Failures with similar counts probably share a cause.
     variant_signatures: Counter[str] = msgspec.field(default_factory=Counter)
 
 
@@ -96,7 +97,7 @@ class FailureGroup(msgspec.Struct):
 
     @property
     def build_signatures(self) -> list[tuple[str, str]]:
-        """Returns each combination of build and signature that occurs in the group."""
+        """Returns which builds showed which symptoms in this group of failures, as (build, failure signature) pairs."""
         return sorted({(bucket.example.build, bucket.signature) for bucket in self.buckets})
 
     @property
@@ -162,7 +163,8 @@ class CampaignResults:
         self.buckets: dict[tuple[int, str], FailureBucket] = {}
         self.records: list[RunResult] = []
         self.records_by_cell: list[list[RunResult]] = [[] for _ in cells]
-        # The number of runs that reached each of the simulator's coverage probes (markers for rare situations).
+        # The simulator records when a run gets into certain rare situations of the protocol. This maps the name of each
+        # such situation to the number of runs that got into it.
         self.probe_counts: Counter[str] = Counter()
         self.elapsed_seconds = 0.0
 
@@ -225,15 +227,17 @@ class CampaignResults:
         )
         bucket = self.buckets.setdefault((result.cell, signature), FailureBucket(signature, result.cell, example))
         bucket.runs += 1
-        # Simulated failures are rerun to collect further symptoms. A failure without reruns has only one symptom.
+        # A simulated failure has been repeated with other timing, to see which other symptoms the same bug causes.
+        # Those symptoms are added here. A failure that was not repeated adds only its own symptom.
         bucket.variant_signatures.update(result.variant_signatures.get(plain_signature, {signature: 1}))
         if run_folder and (not bucket.example.run or example.operation_count < bucket.example.operation_count):
             bucket.example = example
 
     def qualify_signature(self, cell_index: int, signature: str) -> str:
-        """Prefixes a failure signature with the store's name, so that failures of different stores are not grouped.
+        """Prefixes a failure's label with the store's name, as in `etcd: stale-read/follower`.
 
-        Signatures of the built-in store get no prefix.
+        Failures are grouped by this label, and the prefix keeps different stores apart. The built-in store gets no
+        prefix.
         """
         system = self.cells[cell_index].plan.system
         return signature if system == BUILTIN else f"{Path(system).stem}: {signature}"
@@ -263,8 +267,8 @@ class CampaignResults:
             if len(bucket.variant_signatures) > 1:
                 signature_counts.append(bucket.variant_signatures)
             elif general_signature in all_signatures:
-                # This failure occurred both with and without a node restart.
-                # The restart is therefore irrelevant, and both cases count as the same symptom.
+                # A signature gets a suffix if the node had just restarted. If the same failure also occurred without
+                # that suffix, it does not depend on a restart. So both forms count as the same symptom.
                 signature_counts.append({general_signature: 1})
             else:
                 signature_counts.append({bucket.signature: 1})
@@ -276,8 +280,8 @@ class CampaignResults:
     def estimate_failure_rate(self, group: FailureGroup) -> Estimate:
         """Estimates the fraction of runs that have a failure. Configurations that never had the failure are ignored."""
         total_runs = sum(self.tallies[index].run_count for index in group.cell_indexes)
-        # A run that shows two symptoms of the same failure is counted twice, so the count can exceed the number of
-        # runs.
+        # `group.run_count` counts a run once for each of the group's symptoms that the run showed. It can therefore
+        # exceed the number of runs, and is capped to keep the rate at or below 100 %.
         return wilson_interval(min(group.run_count, total_runs), total_runs)
 
 

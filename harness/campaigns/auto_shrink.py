@@ -15,7 +15,9 @@ from splitbrain.harness.failures.shrink_sim import shrink_simulated_run
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
 
-SHRINK_TIME_FRACTION = 0.1  # Shrinking gets about this fraction of the time that the campaign has taken.
+# After its last run, a campaign reduces new failures to minimal scenarios. It may spend about this fraction of its
+# running time on that, such as 6 more minutes after one hour.
+SHRINK_TIME_FRACTION = 0.1
 MIN_SECONDS_PER_GROUP = 5.0
 MAX_SECONDS_PER_GROUP = 60.0
 SHRUNK_SCENARIO_FILE = "smallest.json"
@@ -52,8 +54,8 @@ def _shrink_example(example: FailureExample, budget_seconds: float) -> FailureEx
             return example
         shrunk = shrink_simulated_run(scenario, budget_seconds, SilentProgress()).scenario
     except (OSError, UsageError, ClusterError):
-        # Shrinking failed, because the failure rarely recurs or the run tested another git revision.
-        # The original run remains the example of this failure.
+        # The scenario could not be reduced, for example because the failure rarely recurs, or because the run tested
+        # another git revision. The report then shows the original, longer run as the example of this failure.
         return example
     (folder / SHRUNK_SCENARIO_FILE).write_bytes(encode_scenario(shrunk))
     return replace(example, scenario=str(folder / SHRUNK_SCENARIO_FILE), story=shrunk.summary)

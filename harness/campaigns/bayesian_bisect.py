@@ -79,10 +79,10 @@ class CommitPosterior:
         return best_index
 
     def find_credible_set(self, confidence: float) -> list[int]:
-        """Returns the fewest commits that include the first bad commit with probability `confidence`.
+        """Returns the shortest list of suspects that includes the first bad commit with probability `confidence`.
 
-        The most likely commit comes first. In a tie, untestable commits come last, because they are broken in another
-        way.
+        The most likely commit comes first. A commit that cannot be tested ties with the next testable one, because no
+        run can tell them apart. It is then listed after that commit, because the failure was never observed on it.
         """
         probabilities = self.first_bad_probabilities()
         is_untestable = np.isin(np.arange(len(probabilities)), list(self.untestable))
@@ -95,10 +95,11 @@ class CommitPosterior:
         return indexes
 
     def _compute_joint_posterior(self) -> NDArray[np.float64]:
-        """Returns a table of probabilities: how likely each combination of first bad commit and failure rate is.
+        """Estimates together which commit is the first bad one, and how often a run of a bad commit fails.
 
-        There is one row per commit, and one column per failure rate. An extra last column covers the case that the bad
-        commits have different rates. All commits before the first bad one count as good.
+        Returns a table with the probability of each combination, given the runs so far. A row assumes that its commit
+        and all later ones are bad. A column assumes one failure rate for all bad commits. The extra last column assumes
+        instead that each bad commit has its own rate.
         """
         if_bad = np.column_stack([self._log_likelihood_by_rate(0), self._log_likelihood_any_rate(0)])
         if_good = self.failures[:, None] * np.log(GOOD_COMMIT_FAILURE_RATE)
@@ -111,9 +112,10 @@ class CommitPosterior:
         return weights
 
     def _log_likelihood_by_rate(self, extra_passes: int) -> NDArray[np.float64]:
-        """Returns the log-likelihood of each commit's test results, with one column for each possible failure rate.
+        """Returns how well each possible failure rate explains the passes and failures that were seen on each commit.
 
-        Each commit is treated as if it had passed `extra_passes` more runs.
+        The result is a table of log-likelihoods, with a row per commit and a column per rate. `extra_passes` adds
+        imaginary passing runs to every commit, so that a caller can ask what further runs would reveal.
         """
         log_pass = np.log(np.maximum(1 - FAILURE_RATES, GOOD_COMMIT_FAILURE_RATE))
         likelihoods: NDArray[np.float64] = (
@@ -122,9 +124,10 @@ class CommitPosterior:
         return likelihoods
 
     def _log_likelihood_any_rate(self, extra_passes: int) -> NDArray[np.float64]:
-        """Returns the log-likelihood of each commit's passes and failures if its failure rate is unknown.
+        """Returns how well the assumption "this commit is bad" explains each commit's passes and failures.
 
-        The likelihood is averaged over all possible failure rates.
+        The result is one log-likelihood per commit. It is not known how often a run of a bad commit fails, so the
+        likelihood is averaged over all possible failure rates.
         """
         by_rate = self._log_likelihood_by_rate(extra_passes)
         likelihoods: NDArray[np.float64] = special.logsumexp(by_rate, axis=1) - np.log(len(FAILURE_RATES))

@@ -73,10 +73,11 @@ def bisect_commits(
     progress: ProgressReporter,
     earlier_recurrence: tuple[int, int] = (0, 0),
 ) -> BisectResult:
-    """Finds the first bad commit among `commits`, which are the hashes and titles of the commits after `good`.
+    """Finds the commit that introduced a failure. `commits` has the hash and title of each commit after `good`.
 
-    The result names a wrong commit with at most `error_probability`. `earlier_recurrence` has the number of failing
-    runs and the total number of runs, if `shrink` has measured them.
+    The failure may occur in only some runs, so the answer can be wrong, with a probability of at most
+    `error_probability`. If `splitbrain shrink` has already repeated the failing run, `earlier_recurrence` is its result
+    as (failed runs, all runs).
 
     Raises:
         UsageError: The failure does not occur at the last commit, or it already occurs at `good`.
@@ -119,7 +120,8 @@ class _BisectSearch:
         if not self._posterior.failures[bad_index]:
             runs = f"{format_count(self._run_count - self._batch_size, 'run')} of {self._commits[bad_index][0][:12]}"
             raise UsageError(f"the failure did not occur in {runs}: is that the revision that the run tested?")
-        # `shrink` has already measured how often the failure occurs. Its runs count as runs of the bad commit.
+        # `splitbrain shrink` may already have repeated the failing run. Those runs are added to the results of the bad
+        # commit, so that the search starts with a better estimate of how often the failure occurs.
         earlier_failures, earlier_runs = earlier_recurrence
         self._posterior.record_runs(bad_index, earlier_failures, earlier_runs - earlier_failures)
 
@@ -134,9 +136,10 @@ class _BisectSearch:
             raise UsageError(f"{self._commits[0][0]} fails in the same way: choose an earlier revision as the good one")
 
     def _test_commit(self, index: int) -> None:
-        """Replays the failing run several times on one commit, or marks that commit as untestable.
+        """Replays the failing run on one commit, and records how often it failed, or that the commit cannot be tested.
 
-        If a single run gives no result, it is repeated, because the machine may just have been too busy.
+        If a lone run neither passes nor shows the failure, the machine may just have been too busy. So the run is
+        repeated before the commit is given up as untestable.
         """
         commit, title = self._commits[index]
         skip_reason = ""
@@ -149,7 +152,7 @@ class _BisectSearch:
                 skip_reason = str(error)
                 break
             if replays.interrupted:
-                # Interrupted runs must count neither as passes nor as failures.
+                # The user pressed Ctrl-C. Runs that were cut short prove nothing about the commit, so none is recorded.
                 raise KeyboardInterrupt
             if replays.same or replays.passed:
                 self._posterior.record_runs(index, replays.same, replays.passed)

@@ -36,8 +36,8 @@ class RealClusterReplays(msgspec.Struct, frozen=True, forbid_unknown_fields=True
 
     same: int  # The number of replays that had the same kind of failure as the simulation.
     times: int
-    # The number of replays in which only the nodes' Raft events revealed the failure.
-    # The clients' history was linearizable in these replays.
+    # The number of replays in which the clients saw a linearizable history, so that the failure was detected only by
+    # checking the nodes' own records of Raft events, such as elections and commits.
     by_events: int
 
 
@@ -50,10 +50,11 @@ class ShrunkFailureStats(msgspec.Struct, frozen=True, forbid_unknown_fields=True
     nodes: int
     lines: int
     minimal: bool
-    # The rules that shrinking used. (k, n) means that a smaller scenario had to fail in k of n simulations.
+    # A failure may occur in only some simulations, so each attempt to make the scenario smaller is simulated several
+    # times. These are the thresholds that were used: (k, n) means that an attempt had to fail in k of n simulations.
     thresholds: tuple[tuple[int, int], ...] = msgspec.field(name="asked")
-    # How reliably the shrunk scenario fails, as (failures, simulations).
-    # These simulations use random timing that shrinking has not seen.
+    # How reliably the shrunk scenario fails, as (failures, simulations). This is measured with new random timing,
+    # because shrinking favours scenarios that happen to fail with the timing that it has tried.
     recurs: tuple[int, int]
     wall_seconds: float = msgspec.field(name="wall")  # The wall-clock time that shrinking took on all cores.
     revision: str
@@ -64,8 +65,9 @@ class ShrunkFailureStats(msgspec.Struct, frozen=True, forbid_unknown_fields=True
 class Detection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """How quickly random simulation finds one planted bug, measured in several independent searches.
 
-    Each search simulates seeds on one core until the first failure, or until its CPU time limit. The medians cover all
-    searches, including those that gave up. So the medians are too low unless every search found the bug.
+    Each search simulates seeds on one core until the first failure, or until it gives up at its CPU time limit. A
+    search that gave up enters the medians with the effort spent until then, although finding the bug would have taken
+    more. So the medians can be too low unless every search found the bug.
     """
 
     bug: str
@@ -76,7 +78,8 @@ class Detection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     simulated_seconds: float = msgspec.field(name="simulated")  # The median simulated time per search.
     cpu_seconds: float = msgspec.field(name="cpu")  # The median CPU time per search.
     failures: dict[str, int]  # How often each check detected the bug, by the check's name.
-    # How many searches each fault-generation strategy found the bug in, by the strategy's name.
+    # Each simulated run generates its faults with one of several strategies, such as `storm`. This maps a strategy's
+    # name to the number of searches in which a run with that strategy found the bug.
     strategies: dict[str, int]
     seed: int | None  # The failing seed with the fewest simulated events.
     failure: Failure | None  # This is the failure that `seed` produces.

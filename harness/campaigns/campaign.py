@@ -99,7 +99,7 @@ def run_campaign(
 
 
 def _warn_about_referenced_files(campaign: Campaign, file: Path, progress: ProgressReporter) -> None:
-    """Reports problems with the files of known failures and of regressions, before the campaign starts."""
+    """Warns about likely typos in the list of known failures, and about a missing file of regression tests."""
     for warning in find_typos_in_known_failures(read_known_failures(file.parent / campaign.known)):
         progress.print_message(warning)
     regressions_file = file.parent / campaign.regressions

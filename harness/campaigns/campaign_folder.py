@@ -43,7 +43,8 @@ def open_campaign_folder(
     known_failures_file = path_to_text((file.parent / campaign.known).absolute())
     budget_seconds = parse_duration_seconds(campaign.time, "time")
     if not fresh and (metadata := _lock_resumable_campaign(link.resolve(), digest, progress, locks)):
-        # The user may change the time budget and the file of known failures before resuming a campaign.
+        # Unlike the other settings, the time budget and the path of the list of known failures may change before a
+        # campaign is resumed. So their current values replace the stored ones.
         metadata = replace(metadata, known_failures_file=known_failures_file, budget_seconds=budget_seconds)
         write_campaign_metadata(link.resolve(), metadata)
         return link.resolve(), metadata

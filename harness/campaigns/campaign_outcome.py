@@ -148,7 +148,7 @@ def _read_faults_active_at_violation(run_folder: str) -> list[str]:
         faults = faults_active_at_violation(run)
     except (OSError, ValueError):
         return []
-    # Fault names that mention the leader are replaced if the store has no leader.
+    # A name such as `isolate-leader` would be misleading for a store without a leader, so it becomes `isolate`.
     has_leader = run.metadata.get("plan", {}).get("led", True)
     aliases = {} if has_leader else LEADERLESS_KIND_NAMES
     return sorted({aliases.get(fault.kind, fault.kind) or fault.family for fault in faults})

@@ -73,9 +73,10 @@ def _select_runs_over_size_limit(runs_oldest_first: list[_DeletableRun], max_byt
 
 
 def _list_deletable_runs(report: CampaignReport) -> list[_DeletableRun]:
-    """Lists the run folders that may be deleted, from this campaign and others with the same name.
+    """Lists the run folders that may be deleted to save space, from all campaigns with this campaign's name.
 
-    Campaigns that are still running are skipped. So is the example run of each of this campaign's failures.
+    The list leaves out the runs of campaigns that are still in progress. It also leaves out the runs that this
+    campaign's report shows as examples of its failures.
     """
     example_folders = {bucket.example.run for bucket in report.results.buckets.values()}
     runs = []
@@ -92,7 +93,11 @@ def _list_deletable_runs(report: CampaignReport) -> list[_DeletableRun]:
 
 
 def _inspect_run_folder(folder: Path) -> _DeletableRun | None:
-    """Returns None for an unreadable or unfinished run, which is kept because it may be the only trace of a failure."""
+    """Returns the start time, size and failure of a run, which decide whether its folder is deleted.
+
+    Returns None if the run is unreadable or unfinished. Such a folder is never deleted, because it may be the only
+    trace of a failure.
+    """
     stored = try_read_stored_run(folder / "run.json")
     if stored is None or not stored.outcome:
         return None

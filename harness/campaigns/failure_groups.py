@@ -34,9 +34,10 @@ class GroupStatus(StrEnum):
 
 
 class CampaignOutline(msgspec.Struct, frozen=True):
-    """The fields of campaign.json that `triage` and the web pages need.
+    """The fields of campaign.json that `splitbrain triage` and the web pages need.
 
-    The defaults apply to files of version 1, which lack these fields. Such a campaign can never be resumed.
+    Files in the old format (version 1) lack these fields, so each field has a default. `ended` defaults to True,
+    because a campaign in that format can never be resumed.
     """
 
     known_failures_file: str = msgspec.field(default="", name="known")
@@ -67,7 +68,9 @@ class GroupSummary(msgspec.Struct, frozen=True):
     active_faults: list[str] = msgspec.field(name="during")
     command: str
     run: str = ""  # The folder of a run that shows this failure, relative to the results folder.
-    scenario: str = ""  # This is the file of the shrunk example, relative to the results folder.
+    # The file with a minimal scenario that reproduces this failure, relative to the results folder, or "" if none
+    # exists.
+    scenario: str = ""
     story: tuple[str, ...] = ()
     # The date and git revision of the first campaign in the current streak of campaigns with this failure.
     first_seen: str = ""
@@ -122,8 +125,8 @@ def classify_failure_as_new_or_known(
 ) -> GroupStatus:
     """Returns whether a group of failures is new, is known, or has come back after it was marked as fixed.
 
-    The group is known only if the list of known failures has all of its signatures (symptoms). Otherwise it is new,
-    even if its cause is probably known.
+    A group holds failures that probably have one cause, but may have several symptoms (signatures). It counts as known
+    only if the user has marked every one of these symptoms as known. A single unlisted symptom makes the group new.
     """
     statuses = {lookup_failure_triage_status(known, signature, build) for build, signature in build_signatures}
     if TriageStatus.FIXED in statuses:
@@ -134,7 +137,10 @@ def classify_failure_as_new_or_known(
 
 
 def join_known_failure_notes(known: Sequence[KnownFailure], build_signatures: Sequence[tuple[str, str]]) -> str:
-    """Returns the notes of all known failures that match one of the given builds and signatures."""
+    """Returns the user's notes about a group of failures, taken from the list of known failures.
+
+    `build_signatures` describes the group: each pair is a build, and the label of a failure that this build had.
+    """
     notes = [
         entry.note
         for entry in known

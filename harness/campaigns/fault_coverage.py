@@ -30,9 +30,10 @@ def sum_fault_coverage_by_store(results: CampaignResults) -> dict[str, CoverageM
 
 
 def combine_run_coverage(runs: Sequence[RunResult]) -> CoverageMap:
-    """Merges the fault coverage of several runs: which faults and crash points they have tried.
+    """Adds up which faults and crash points several runs have tried.
 
-    In the result, the counters for "this run" hold the sum over all of `runs`.
+    A single run's coverage has two sets of counters: what that run tried, and what all runs ever have tried. In the
+    result, the first set holds the sum over `runs`.
     """
     coverages = [run.coverage for run in runs if run.coverage is not None]
     kinds = _combine_fault_kind_counts(coverages)
@@ -52,10 +53,11 @@ def combine_run_coverage(runs: Sequence[RunResult]) -> CoverageMap:
 
 
 def _compute_total_after_all_runs(counts: Sequence[tuple[float, float]]) -> float:
-    """Returns the value of a counter, such as the number of faults ever injected, after all runs of a campaign.
+    """Returns the final value of a counter to which every run adds, such as the number of faults ever injected.
 
-    `counts` has one pair per run: how much the run added, and the total that the run saw at its end. The largest of
-    these totals can be too low, because parallel runs on other machines do not see each other's additions.
+    `counts` has one pair per run: how much the run added, and the total that it saw at its end. Parallel runs on other
+    machines do not see each other's additions. If two runs start at 100 and add 5 each, both see 105, but the result is
+    110.
     """
     before_campaign = min(total - own for own, total in counts)
     return max(before_campaign + sum(own for own, _ in counts), *(total for _, total in counts))

@@ -54,8 +54,9 @@ class JobDispatcher:
         )
         self._results = CampaignResults(metadata.cells, folder)
         self._known_failures = read_known_failures(Path(metadata.known_failures_file))
-        # Each failure is rerun only once to write its results folder.
-        # This set has the failures whose rerun is already queued, as (configuration index, failure signature).
+        # Seeds are simulated without writing files, so a failing seed is run again to write its results folder. One
+        # such rerun is enough for each distinct failure. This set has the failures whose rerun has been queued, as
+        # (configuration index, failure signature).
         self._rerun_signatures: set[tuple[int, str]] = set()
         self._priority_jobs: list[Job] = []  # Reruns and retries wait here, and start before any new job.
         self._submitted_jobs: dict[JobKey, Job] = {}
@@ -188,7 +189,8 @@ class JobDispatcher:
     def _record_or_retry_job(self, result: JobResult) -> None:
         job = self._submitted_jobs[result.key]
         if result.record.outcome == Outcome.INFRASTRUCTURE and not result.record.run:
-            # The job's process may have died after it recorded a violation. A retry must not hide that violation.
+            # The job's process may have recorded a violation before it died. A retry could pass, and the violation
+            # would be lost. So the files that the job left behind are checked first.
             recovered = recover_runs_missing_from_journal(
                 self._folder, self._metadata.cells, self._progress, only=result.key
             )
@@ -204,7 +206,8 @@ class JobDispatcher:
             self._priority_jobs.append(job)
             return
         result = replace(result, tries=attempts)
-        # The result is counted before it is written, so that a violation counts even if the disk is full.
+        # Writing to the journal raises an error if the disk is full. The result is counted first, so that a violation
+        # still decides the campaign's outcome in that case.
         self._count_job_result(result)
         self._journal.append_result(result)
         if job.keeps_folder:
@@ -219,10 +222,11 @@ class JobDispatcher:
             self._queue_reruns_of_failed_seeds(cell, result)
 
     def _queue_reruns_of_failed_seeds(self, cell: Cell, result: JobResult) -> None:
-        """Queues reruns of some failing seeds that were simulated without writing files, to save their results.
+        """Queues some of a job's failing seeds to run again, this time with a results folder that the user can inspect.
 
-        Each configuration gets one rerun per failure signature. If the campaign's file lists the seeds, the first
-        failing seed of each job gets a rerun too.
+        The first simulation wrote no files. One rerun is queued for each distinct failure of each configuration. If the
+        user listed the seeds explicitly, the first failing seed of each job is rerun too, even if its failure is not
+        new.
         """
         failed_rows = [row for row in result.rows if row.outcome == Outcome.VIOLATION]
         for index, row in enumerate(failed_rows):

@@ -44,9 +44,11 @@ from splitbrain.harness.util.text import format_count
 
 logger = logging.getLogger("splitbrain")
 
-# A seed without a results folder keeps this many failure messages, or one per distinct violation if that is more.
+# Seeds that are simulated in bulk have no results folder, so their failure messages go into the job's result. To keep
+# that small, each seed keeps only this many messages, but at least one for each distinct violation.
 MAX_REASONS_PER_SEED = 3
-# A failing seed is rerun once per salt. A salt changes the simulator's random network, disk and clock behaviour.
+# To see which other symptoms a bug can cause, a failing seed is simulated again with each of these "salts". A salt is a
+# second seed, which changes the random behaviour of the network, disks and clocks, but not the operations or faults.
 VARIANT_SALTS = range(1, 7)
 
 JobKey = tuple[int, int, bool]
@@ -57,15 +59,18 @@ class Job(msgspec.Struct, frozen=True):
     """A unit of work in a campaign: one or more seeds to run with one configuration."""
 
     cell: int  # The index of the job's configuration in the campaign's test matrix.
-    # The job's index within its configuration. A job that reruns a failing seed uses the seed as its number.
+    # The job's index within its configuration. A job that only repeats an earlier failing seed has no index of its own,
+    # so this field holds that seed instead.
     number: int
     plan: Plan  # The run settings, including the job's first seed.
     seeds: tuple[int, ...]
     keeps_folder: bool = True  # Whether the job writes a results folder. Such a job has exactly one seed.
-    is_rerun: bool = False  # Whether the job reruns a failing seed in order to write its results folder.
+    # Seeds are usually simulated without writing files. This is True for a job that repeats a seed that failed in such
+    # a simulation, in order to write its results folder.
+    is_rerun: bool = False
     scenario: str = ""  # The path of a scenario file to run, or "" to generate a scenario from the plan.
-    # The faults that earlier runs have tried.
-    # Remote workers need this copy, because they cannot read the results folder.
+    # Which faults earlier runs have tried, so that this run can prefer other faults. A local run reads this from the
+    # results folder. A remote worker has no access to that folder, so the job carries a copy.
     memory: SearchHistory | None = None
 
     @property
@@ -74,14 +79,15 @@ class Job(msgspec.Struct, frozen=True):
 
 
 class SeedResult(msgspec.Struct, array_like=True, omit_defaults=True):
-    """The result of one seed. It is stored as a compact array, because a campaign may have a million seeds."""
+    """The result of one seed. It is encoded as an array without field names, to keep a million results small."""
 
     seed: int
     outcome: Outcome
     operations: tuple[int, int, int]  # The numbers of operations that completed as ok, fail and info.
     wall_seconds: float
     simulated_seconds: float = 0.0
-    # Why the run did not pass. The list starts with one message for each element of `signatures`.
+    # Messages that say why the run did not pass. The first messages describe the violations in `signatures`, in the
+    # same order. Any others follow.
     reasons: tuple[str, ...] = ()
     run: str = ""  # This is the name of the run's folder, if it has one.
     signatures: tuple[str, ...] = ()  # Short labels for the run's violations, the most specific one first.
@@ -93,16 +99,20 @@ class SeedResult(msgspec.Struct, array_like=True, omit_defaults=True):
 
 
 class JobResult(msgspec.Struct, frozen=True):
-    """The result of a job. `record` summarizes the whole job for `campaign --json`, and `rows` has each seed."""
+    """The result of a job, which may have run many seeds.
+
+    `rows` has one result per seed. `record` summarizes them all, and is what `splitbrain campaign --json` prints.
+    """
 
     cell: int
     number: int
     record: RunResult
     rows: list[SeedResult]
-    # The number of simulated runs that reached each coverage probe (a marker for a rare situation).
+    # The simulator records when a run gets into certain rare situations of the protocol. This maps the name of each
+    # such situation to the number of runs that got into it.
     probe_counts: dict[str, int] = msgspec.field(default_factory=dict, name="seen")
-    # Failing runs are simulated again with different timing.
-    # This maps each original failure signature to the counts of the signatures in those reruns.
+    # One bug can show different symptoms (signatures), so failing runs are simulated again with other timing. This maps
+    # the symptom of each original failure to how often each symptom appeared in those simulations.
     variant_signatures: dict[str, dict[str, int]] = msgspec.field(default_factory=dict, name="ways")
     tries: int = 1
     is_rerun: bool = msgspec.field(default=False, name="witness")
@@ -120,7 +130,8 @@ PlanRunner = Callable[[Plan, ProgressReporter, list[str] | None], RunResult]
 def run_test_for_campaign(plan: Plan, progress: ProgressReporter, argv: list[str] | None = None) -> RunResult:
     """Executes one run of a campaign.
 
-    The run's files include a command that repeats it. That command writes its results outside the campaign's folder.
+    Every run records a command with which the user can repeat it. Here, that command is given an output folder outside
+    the campaign's folder, so that a manual repeat does not mix with the campaign's own runs.
     """
     return run_plan(plan, progress, argv, format_rerun_command_outside_campaign(plan))
 
@@ -157,9 +168,10 @@ def run_job(job: Job, runner: PlanRunner = run_test_for_campaign) -> JobResult:
 
 
 def _find_variants_of_failures(plan: Plan, rows: Sequence[SeedResult]) -> dict[str, dict[str, int]]:
-    """Simulates failing seeds again with other timing, and counts the symptoms (failure signatures) that appear.
+    """Finds out which other symptoms each failure can have, by simulating its seed again with other timing.
 
-    For each main signature, only the first seed that failed with that signature is simulated again.
+    Returns, for the main symptom (signature) of each failure, how often each symptom appeared. If several seeds have
+    the same main symptom, only the first one is simulated again.
     """
     variants: dict[str, dict[str, int]] = {}
     for row in rows:
@@ -182,9 +194,9 @@ def count_failure_signatures_under_other_timings(scenario: Scenario, signature: 
 
 
 def _simulate_signatures_with_salt(scenario: Scenario, salt: int) -> tuple[str, ...]:
-    """Simulates a scenario with other random timing, which `salt` selects, and returns its failure signatures.
+    """Simulates a scenario again with other random timing, and returns the labels of the violations that occur.
 
-    Returns () if the run passes or cannot be simulated.
+    `salt` is the seed for that timing. Returns () if the run passes or cannot be simulated.
     """
     try:
         simulation = simulate(replace(scenario, salt=salt))
@@ -238,7 +250,11 @@ def make_result_for_unstarted_run(plan: Plan, reason: str, outcome: Outcome = Ou
 
 
 def _simulate_seeds_in_memory(job: Job) -> JobResult:
-    """Simulates all seeds of a job, even after a violation, so that a known failure cannot hide new ones."""
+    """Simulates all seeds of a job without writing files.
+
+    It continues after a violation. That violation may be a known failure, and stopping there would hide new failures in
+    the remaining seeds.
+    """
     started, coverage = time.monotonic(), Coverage()
     plan = replace(job.plan, block=1)
     records = simulate_seeds(plan, job.seeds, coverage, stop_at_violation=False)

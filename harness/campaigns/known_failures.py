@@ -42,8 +42,8 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     signature: str
     also: tuple[str, ...] = ()  # These are further signatures of the same failure.
-    # The builds with planted bugs to which this entry is limited.
-    # Every failure of these builds counts as known. If this is empty, the entry applies to all builds.
+    # Names of builds that contain a deliberate bug. If any are listed, the entry applies only to them. Such a build is
+    # meant to fail, so all of its failures then count as known, whatever their signature.
     planted: tuple[str, ...] = ()
     status: TriageStatus = TriageStatus.KNOWN
     since: dt.date | None = None
@@ -56,16 +56,21 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return set(upgrade_signatures([self.signature, *self.also]))
 
     def overlaps_with(self, other: KnownFailure) -> bool:
-        """Returns whether two entries describe the same failure, which means that they share a signature.
+        """Returns whether two entries in the list of known failures describe the same failure.
 
-        If either entry is limited to builds with planted bugs, they must also share one of these builds.
+        They do if they have a signature (a label of a symptom) in common. If either entry applies only to certain
+        builds, they must have one of those builds in common too.
         """
         if (self.planted or other.planted) and not set(self.planted) & set(other.planted):
             return False
         return bool(self.signatures & other.signatures)
 
     def subtract_entry(self, other: KnownFailure) -> KnownFailure | None:
-        """Returns a copy of this entry without the failures that `other` covers, or None if none remain."""
+        """Returns what remains of this entry after `other` has replaced a part of it, or None if nothing remains.
+
+        For example, if this entry lists the symptoms A and B, and `other` lists A, the result lists only B. If this
+        entry lists builds that `other` does not, the result keeps those builds with all symptoms.
+        """
         if remaining_builds := tuple(build for build in self.planted if build not in other.planted):
             return replace(self, planted=remaining_builds)
         if remaining_signatures := sorted(self.signatures - other.signatures):
@@ -149,10 +154,10 @@ def write_known_failures(path: Path, failures: Sequence[KnownFailure]) -> None:
 
 
 def _insert_or_replace_entry(text: str, failure: KnownFailure) -> str:
-    """Returns the text of the TOML file with `failure` added.
+    """Returns the text of the file of known failures, with the entry `failure` added.
 
-    If the file already has entries for this failure, the new entry takes the place of the first one. Otherwise it goes
-    at the end. Signatures and builds of the old entries that the new entry does not list are kept.
+    The new entry replaces any old entries for the same failure, at the position of the first one. If there are none, it
+    goes at the end. An old entry that also lists other symptoms or builds stays in the file, with only those.
     """
     overlapping = _locate_overlapping_entries(text, failure)
     if not overlapping:
@@ -169,7 +174,10 @@ def _insert_or_replace_entry(text: str, failure: KnownFailure) -> str:
 
 
 def _locate_overlapping_entries(text: str, failure: KnownFailure) -> list[tuple[int, int, KnownFailure]]:
-    """Returns the start offset, the end offset and the contents of each entry that overlaps with `failure`."""
+    """Finds the entries in the TOML text that describe the same failure as `failure`, so that they can be replaced.
+
+    Returns the start offset, the end offset and the parsed contents of each such entry.
+    """
     overlapping = []
     starts = [match.start() for match in re.finditer(r"(?m)^[ \t]*\[\[\s*failure\s*\]\]", text)]
     for start, end in zip(starts, [*starts[1:], len(text)], strict=False):

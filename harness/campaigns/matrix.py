@@ -35,7 +35,8 @@ from splitbrain.harness.runner.simulate_git_revision import differs_from_loaded_
 from splitbrain.harness.util.errors import UsageError
 
 MAX_JOBS = 100_000
-# The maximum number of generated seeds per configuration. Each campaign draws its seeds from a range of this size.
+# With `seeds = "fresh"`, a configuration runs consecutive seeds from a pseudo-random start, up to this many. The start
+# is a multiple of this number, so that seeds from different starts never overlap.
 MAX_FRESH_SEEDS = 10_000_000
 FRESH_SEEDS_PATTERN = re.compile(r"fresh(?:\s+(\d+))?")
 # A comma separates two settings only if NAME= follows it, because a value may contain commas.
@@ -64,9 +65,10 @@ class Cell(msgspec.Struct, frozen=True):
 
     @property
     def in_memory(self) -> bool:
-        """Returns whether the seeds are simulated in memory, with files written only for failing seeds.
+        """Returns whether the seeds are simulated in batches, without writing a results folder unless a seed fails.
 
-        A build from another git revision never runs in memory, because it needs a separate process.
+        A batch uses the code that is already loaded. So it cannot test a build from another git revision, which needs a
+        separate process.
         """
         has_many_seeds = self.fresh or self.plan.block > 1
         return self.plan.cluster == "sim" and has_many_seeds and not differs_from_loaded_revision(self.plan.build)
@@ -100,7 +102,8 @@ def expand_campaign(campaign: Campaign, file: Path, folder_name: str) -> tuple[C
     """
     cells = [*_load_regression_cells(campaign, file), *_generate_cells(campaign, folder_name, file)]
     try:
-        # Scenario files skip validation, because shrinking can make a run shorter than the minimum allowed duration.
+        # The settings of a scenario file are not validated. `splitbrain shrink` may have cut the scenario to less than
+        # the minimum duration of a run, which validation would reject.
         cells = [cell if cell.scenario else replace(cell, plan=validate_plan(cell.plan)) for cell in cells]
     except UsageError as error:
         raise UsageError(f"the campaign {campaign.name}: {error}") from error
@@ -127,7 +130,8 @@ def _reject_duplicate_runs(campaign_name: str, cells: Iterable[Cell]) -> None:
         if cell.regression or cell.scenario:
             continue
         earlier_seeds = seeds_by_plan.setdefault(replace(cell.plan, seed=0, explicit_fields=()), set())
-        # Randomly generated seeds are represented by -1, because identical configurations generate identical seeds.
+        # Two identical configurations with generated ("fresh") seeds would generate the same seeds. So the placeholder
+        # -1 stands for all generated seeds, and its second occurrence reveals the duplicate.
         seeds = (-1,) if cell.fresh else cell.all_seeds
         for seed in seeds:
             if seed in earlier_seeds:
@@ -241,7 +245,8 @@ def _split_comma_list(text: str) -> tuple[str, ...]:
 def format_campaign_configuration_label(plan: Plan) -> str:
     """Returns a short description of a campaign configuration, such as "current on local, register, kill"."""
     parts = [f"{plan.target_name} on {plan.cluster}"]
-    # If the user chose no workloads, the store's adapter chooses them later, so the label cannot name them.
+    # For an external store, the adapter chooses the workloads unless the user has. That happens only when the run
+    # starts, so the label omits the workloads in that case.
     if plan.system == BUILTIN or plan.workloads != Plan().workloads or "workloads" in plan.explicit_fields:
         parts.append("+".join(plan.workloads))
     parts.append("+".join(plan.faults) or "no faults")

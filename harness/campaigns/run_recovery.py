@@ -79,9 +79,10 @@ def recover_runs_missing_from_journal(
     skip: Collection[JobKey] = (),
     only: JobKey | None = None,
 ) -> Iterator[JobResult]:
-    """Yields the results of runs that wrote a folder, but are missing from the campaign's journal.
+    """Recovers the results of runs whose process was killed before the result reached the campaign's journal.
 
-    A run is recovered if its analysis had finished, or if its partial history has a violation.
+    The results are read from the runs' folders. If a run had already been checked, its stored result is yielded.
+    Otherwise its partial history is checked now, and a result is yielded only if that shows a violation.
 
     The jobs in `skip` are ignored. If `only` is given, all other jobs are ignored.
     """
@@ -134,7 +135,8 @@ def _find_violation_in_partial_history(folder: Path, stored: StoredRun, progress
     analysis = analyze_run(log)
     if analysis.outcome != Outcome.VIOLATION:
         return None
-    # A killed run may not have had time to meet the criteria for a pass, so findings about them are dropped.
+    # A run passes only if enough operations and faults happened in it. A killed run had no time for that, so complaints
+    # about too little activity are dropped.
     findings = [finding for finding in analysis.findings if finding.check != Check.PASS_CRITERION]
     return replace(
         stored,
@@ -153,7 +155,8 @@ def _rebuild_run_log(folder: Path, plan: Plan) -> RunLog:
         faults = msgspec.json.decode(schedule_file.read_bytes(), type=tuple[Fault, ...])
     log = create_run_log(plan, faults)
     log.history = history
-    # Rebuilds the history of leaders and node outages, because the label (signature) of a failure depends on them.
+    # A failure's label names the role of the node that answered, as in `stale-read/follower`. To compute that label,
+    # the analysis needs the elections and node outages, so they are restored from the run's files.
     log.elections = [(election.start_ns, election.node, election.term) for election in list_elections(run)]
     log.resignations = [(event["t"], event["node"]) for event in run.cluster_events if event.get("kind") == "resigned"]
     log.fault_steps = [

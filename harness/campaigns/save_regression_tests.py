@@ -30,7 +30,8 @@ REGRESSIONS_HEADER = """\
 
 name = "regressions"
 """
-# These two tables map options of `splitbrain run` to the keys of a `[[matrix]]` table.
+# A run is saved as a regression test by translating its command line into a `[[matrix]]` table of a campaign file. The
+# next two dicts give the TOML key for each command-line option.
 LIST_KEY_BY_OPTION = {
     "--build": "builds",
     "--cluster": "clusters",
@@ -105,7 +106,8 @@ def _make_entry_for_run(run: Path, file: Path) -> _RegressionEntry:
     if stored.outcome != Outcome.VIOLATION:
         outcome = stored.outcome or "it was never checked"
         raise UsageError(f"{run.name} did not fail ({outcome}): there is nothing to keep")
-    # This run's faults depended on what earlier runs had tried, so the same seed would now give different faults.
+    # The test is stored as the run's seed and options if those are enough to repeat it. They are not if the run chose
+    # its faults based on what earlier runs had tried, because the same seed would now give different faults.
     if not uses_search_history(stored.plan) and (matrix := _convert_command_to_matrix(shlex.split(stored.command))):
         for key in {"systems", "workloads"} & matrix.keys():
             matrix[key] = [rebase_file_paths(value, Path(), file.parent) for value in matrix[key]]
@@ -132,7 +134,8 @@ def _make_entry_for_scenario(scenario_file: Path, file: Path) -> _RegressionEntr
 def _convert_command_to_matrix(argv: list[str]) -> dict[str, Any] | None:
     """Converts a `splitbrain run` command to a `[[matrix]]` table. Returns None if a table cannot express it."""
     matrix: dict[str, Any] = {}
-    # --skip-adapter-check is the only option without a value. Removing it leaves only pairs of option and value.
+    # The loop below reads the arguments as pairs of option and value. --skip-adapter-check is the only option without a
+    # value, so it is taken out first.
     if "--skip-adapter-check" in argv:
         argv = [argument for argument in argv if argument != "--skip-adapter-check"]
         matrix["skip_adapter_check"] = True

@@ -59,7 +59,7 @@ class Scheduler:
         return tuple(filter(lacks_cluster, clusters))
 
     def requeue_job(self, job: Job) -> None:
-        """Puts a job that could not start back into the queue. A different job may be chosen next time."""
+        """Takes back a job that could not start, so that `take_next_job` can hand it out again later."""
         self._assigned_job_numbers[job.cell].discard(job.number)
         self._next_job_number[job.cell] = min(self._next_job_number[job.cell], job.number)
 
@@ -78,7 +78,8 @@ class Scheduler:
             return 0, assigned_jobs, index
         if not self._has_time_budget or assigned_jobs * cell.seeds_per_job < cell.min_runs:
             return 1, assigned_jobs, index
-        # A job that is still running is assumed to take as long as the average finished job of its configuration.
+        # The configuration that has used the least time, relative to its weight, goes next. The time of a job that is
+        # still running is not known yet, so it is estimated as the average of the configuration's finished jobs.
         finished_jobs, seconds = self._finished_job_count[index], self._spent_seconds[index]
         if finished_jobs:
             seconds += (assigned_jobs - finished_jobs) * seconds / finished_jobs

@@ -100,10 +100,11 @@ class SeedSearchResult(msgspec.Struct):
 
 
 def combine_seed_outcomes(seeds: Sequence[tuple[Outcome, bool]]) -> Outcome:
-    """Returns the worst outcome of many simulated runs.
+    """Returns the overall outcome of many simulated runs, which is normally the worst one.
 
-    Each run is given as its outcome and a flag for "inconclusive only because too little happened". Runs with that flag
-    are ignored if more than half of all runs were conclusive.
+    With random faults, a few runs are inconclusive only because too few operations or faults happened in them. These
+    are flagged with True in `seeds`. They are ignored as long as more than half of all runs passed or found a
+    violation.
     """
     conclusive_count = sum(outcome in {Outcome.PASS, Outcome.VIOLATION} for outcome, _ in seeds)
     if 2 * conclusive_count > len(seeds):
@@ -118,7 +119,11 @@ def is_inconclusive_from_low_activity(result: RunResult) -> bool:
 
 
 def keep_violation_if_rerun_passed(original: RunResult, rerun: RunResult) -> RunResult:
-    """Returns the result of a failing seed's rerun, but reports the original violation if the rerun had none."""
+    """Returns the result to report after a failing seed has been run again to write its results folder.
+
+    The simulator is deterministic, so the rerun should fail too, and its result is returned. If it did not fail, the
+    original violation is reported anyway, together with a message about this internal error.
+    """
     if rerun.outcome == Outcome.VIOLATION:
         return rerun
     message = (
@@ -225,7 +230,8 @@ def _simulate_chunks_in_parallel(
                 worker.kill()
             raise
         finally:
-            # Finished chunks still count after an interrupt or a crash, even if an earlier chunk was lost.
+            # Batches of seeds are normally added in order. After Ctrl-C or a worker's crash, one batch may never
+            # finish. The later batches that did finish are added anyway, so that their results are not lost.
             for future in pending:
                 if search.violation is None and future.done() and not (future.cancelled() or future.exception()):
                     search.add_chunk_result(*future.result())

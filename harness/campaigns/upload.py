@@ -49,9 +49,10 @@ class UploadDestination:
 
 
 def check_destination_writable(address: str, log_message: LogMessage) -> None:
-    """Writes and removes a small file, so that a wrong address or wrong credentials are noticed before the campaign.
+    """Tests the upload address by writing and removing a small file, so that mistakes show before the campaign starts.
 
-    Only a write proves anything: fsspec's `isfile` and `exists` turn every error into False. Raises `UsageError`.
+    Merely looking at the address would not do: fsspec's `isfile` and `exists` return False for every error, including
+    wrong credentials. Raises `UsageError` if the write fails.
     """
     with tempfile.NamedTemporaryFile(prefix="splitbrain-write-test-") as file:
         probe = Path(file.name)

@@ -152,7 +152,8 @@ def run_cli_command(
             model=model,
             workload=workload,
             init=init,
-            # A model rejects options that it does not support, so options that the user did not give are left out.
+            # Only the options that the user gave are passed to the checker's model (such as a register or a queue).
+            # Each model supports different options, and would reject the others even at their default values.
             explicit_model_options={name: value for name, value in model_options.items() if value},
             format=format_,
             budget=Budget(steps=steps, seconds=seconds, bytes=parse_memory_size(memory)),
@@ -166,7 +167,8 @@ def run_cli_command(
         )
         validate_check_settings(settings, files)
     except ModelError as error:
-        # The error comes from a command-line option, so the message must not name a history file.
+        # The model has rejected a command-line option, such as --init. No history is at fault, so this message does not
+        # name a file, unlike other errors of the model.
         raise UsageError(str(error)) from error
     raise typer.Exit(_check_all_arguments(files, settings, json=json))
 
@@ -206,7 +208,10 @@ def _check_single_history(file: Path, settings: CheckSettings, *, json: bool) ->
 
 
 def _check_several_histories(histories: list[HistoryToCheck], settings: CheckSettings, *, json: bool) -> int:
-    """Prints each verdict and returns the exit status. An unreadable file never hides a violation in another file."""
+    """Checks several histories, prints each verdict, and returns the exit status.
+
+    If a file cannot be read, the other files are still checked, and a violation in one of them decides the exit status.
+    """
     rows: list[dict[str, Any]] = []
     verdicts: list[str] = []
     interrupted = has_unreadable_file = False
@@ -245,8 +250,9 @@ def _check_and_write_report(file: Path, settings: CheckSettings, out: Path) -> _
     from splitbrain.harness.runner.import_external_history import import_history, write_imported_report
 
     with _add_file_name_to_errors(file, settings):
-        # The verdict comes from a converted copy, which lacks everything that the reader skipped. So the original is
-        # read too, unless it is a pipe, which can be read only once.
+        # The checker will run on a converted copy of the history, from which anything that the parser skipped is
+        # missing. The original is parsed here as well, so that the verdict still reports the skipped parts. That is
+        # impossible for a pipe, which can be read only once.
         original: History | Verdict = History(())
         if file.is_file() or file.is_dir():
             original = read_history(file, settings.format, settings.budget, allow_torn_tail=settings.allow_torn_tail)
@@ -269,7 +275,7 @@ def _check_and_write_report(file: Path, settings: CheckSettings, out: Path) -> _
         command_line = shlex.join([PROGRAM, *sys.argv[1:]])
         page = write_imported_report(folder, file, result.verdict, checked_consistency, command_line)
     except Exception as error:
-        # An error in the report must not hide the verdict.
+        # The check itself has succeeded, so its verdict is returned even if the HTML report cannot be written.
         logger.exception("the report of %s could not be written", file)
         print_notice(f"the report could not be written: {error}")
         return result
@@ -293,7 +299,11 @@ def _check_converted_copy(copy: Path, file: Path, original: History, settings: C
 def _check_and_print_warnings(
     history: Path, settings: CheckSettings, original_file: Path | None = None
 ) -> _FileCheckResult:
-    """Checks one history while showing progress. If it is a converted copy, messages name `original_file` instead."""
+    """Checks one history, and shows the progress and any warnings.
+
+    If `history` is a converted copy of the user's file, pass that file as `original_file`. Messages then use the name
+    that the user knows.
+    """
     file = original_file or history
     display = CheckProgressDisplay(EscapingConsole(stderr=True), str(file))
     interrupted = False
@@ -317,7 +327,8 @@ def _check_and_print_warnings(
             f"{escape_single_line(file)}: using model {verdict.model}, chosen by the functions of this history;"
             " --model names another"
         )
-    # With --json, the verdict includes this warning. Text output prints it separately, after all verdicts.
+    # A valid history is misleading if its run failed for another reason, so the verdict gets a warning for --json.
+    # Without --json, the same warning is printed elsewhere, after all verdicts.
     if note := describe_violation_not_visible_in_history(file):
         verdict.warnings = [*verdict.warnings, note]
     return _FileCheckResult(verdict, interrupted)
@@ -389,7 +400,10 @@ def _print_checker_verdict(verdict: Verdict) -> None:
 
 
 def _list_keys_by_verdict(verdict: Verdict) -> list[str]:
-    """Returns lines such as "2 keys are unknown: a, b" for a history with several keys."""
+    """Lists the keys of a history by their verdict, in lines such as "2 keys are invalid: a, b".
+
+    Returns [] if the history has only one key.
+    """
     if len(verdict.per_key) < 2:
         return []
     lines = []

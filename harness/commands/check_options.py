@@ -136,13 +136,16 @@ class CheckSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def model_options(self) -> dict[str, Any]:
-        """Returns the checker model's options: the workload's defaults, overridden by those from the command line."""
+        """Returns the options for the model that the history is checked against, such as a register or a queue.
+
+        The workload supplies the defaults, and the command line overrides them.
+        """
         defaults = {name: value for name, value in self._workload_options.items() if name != "init"}
         return defaults | self.explicit_model_options
 
     @property
     def single_history_option(self) -> str | None:
-        """Returns the name of a given option that only works with one history, such as --follow, or None."""
+        """Returns the name of an option that rules out checking several histories at once, if the user gave one."""
         values = {"--witness": self.witness, "--follow": self.follow_idle_seconds, "--report": self.report_folder}
         return next((option for option, value in values.items() if value is not None), None)
 

@@ -25,10 +25,11 @@ from splitbrain.harness.reports.format_findings import format_reason
 from splitbrain.workloads.catalog import WORKLOADS
 
 HISTORY_FILE = "history.jsonl"
+# Every event that a Splitbrain run records has these fields. Rechecking a history with the run's own code needs them.
 REQUIRED_EVENT_FIELDS = (
     "process",
     "workload",
-)  # Runs write these fields for every history event, and their own check of the history requires them.
+)
 
 
 class HistoryToCheck(NamedTuple):
@@ -51,7 +52,8 @@ class _StoredRunFields(msgspec.Struct):
     """The fields of run.json that `check` needs."""
 
     plan: _StoredPlanFields = _StoredPlanFields()
-    # The path of the original history, if `check --report` created this folder from it.
+    # `check --report` imports a history from elsewhere, such as from Jepsen, into a new results folder. In such a
+    # folder, this is the path of the imported file.
     imported_from: str = msgspec.field(default="", name="history_of")
     outcome: str = ""
     reasons: list[str] = []
@@ -80,15 +82,16 @@ def list_histories_to_check(path: Path, settings: CheckSettings) -> list[History
     if not history.is_file():
         return [HistoryToCheck(path, settings.workload)]
     run = _read_run_of_history(history) or _StoredRunFields()
-    # JSON cannot represent every imported history exactly.
-    # Such a history also has an EDN copy, which is checked instead (see `runner/import_external_history.py`).
+    # An imported Jepsen history can contain EDN values that JSON cannot represent exactly. The import then also saves
+    # the history as EDN (see `runner/import_external_history.py`), and that exact copy is checked.
     exact_copy = history.with_suffix(".edn")
     if run.imported_from and exact_copy.is_file():
         return [HistoryToCheck(exact_copy, settings.workload)]
     if settings.workload is not None or not (path / "run.json").is_file():
         return [HistoryToCheck(history, settings.workload)]
     for workload_file in run.plan.workload_files:
-        # If the workload's file has moved, the checker chooses a model that fits the history's operations.
+        # The run used a workload from the user's own Python file, which may have moved since. That is not an error:
+        # without the workload, the checker chooses a model that fits the history's operations.
         with suppress(UserWorkloadError):
             register_workload_file(workload_file)
     present = _read_workload_names(history)
@@ -108,7 +111,11 @@ def _read_workload_names(history: Path) -> set[str]:
 
 
 def describe_violation_not_visible_in_history(history: Path) -> str | None:
-    """Returns a warning if the run that recorded this history failed for another reason, such as a node's crash."""
+    """Returns a warning if this history comes from a run whose violation is not visible in the history.
+
+    For example, a node may have crashed while all responses were correct. The verdict "valid" alone would then suggest
+    that the run had passed.
+    """
     run = _read_run_of_history(history)
     if run is None:
         return None
@@ -144,9 +151,10 @@ def find_run_consistency_model(history: Path, settings: CheckSettings) -> str | 
 def recheck_history_with_run_settings(
     history: Path, settings: CheckSettings, display: CheckProgressDisplay
 ) -> Verdict | None:
-    """Checks one workload's operations with the code and the settings of the run that recorded them.
+    """Checks a history from a Splitbrain run again, in exactly the way that the run itself checked it.
 
-    Returns None if the history cannot be checked that way. The caller then uses the ordinary check.
+    Only the operations of `settings.workload` are checked. Returns None if this is not possible, for example because
+    the history is not from a run. The caller then checks it like any other history.
     """
     consistency_model = find_run_consistency_model(history, settings)
     if consistency_model is None or settings.workload is None:
@@ -154,17 +162,17 @@ def recheck_history_with_run_settings(
     # This import is slow, and checks of other histories do not need it.
     from splitbrain.harness.driver.recorder import decode_json_lines
 
-    # The checker's parser reads the file first, because it reports the line of a syntax error and respects the time and
-    # memory limits.
+    # The file is parsed twice. The first pass uses the checker's parser, because only that one reports the line of a
+    # syntax error and respects the time and memory limits. The second gives the format that the run's check needs.
     parsed = read_history(history, "jsonl", settings.budget, allow_torn_tail=settings.allow_torn_tail)
     if isinstance(parsed, Verdict):
         return parsed
     content = history.read_bytes()
-    # The parser warns about a truncated last line.
-    # Without a warning, a newline is added so that the last line is decoded too.
+    # `decode_json_lines` ignores a last line that lacks a newline. That is right if the line was cut off, in which case
+    # the first pass has warned about it. Otherwise the line is complete, and gets a newline so that it counts.
     events = decode_json_lines(content if parsed.warnings else content + b"\n")
     if settings.workload not in parsed.workloads():
-        # The caller then falls back to the normal check, which reports that the workload has no operations.
+        # The history has no operations of this workload. Returning None lets the ordinary check report that.
         return None
     for line_number, event in enumerate(events, 1):
         if missing := [field for field in REQUIRED_EVENT_FIELDS if field not in event]:

@@ -141,8 +141,8 @@ def run_cli_command(
         with_workloads(plan, split_comma_option(workload)), find_settings_given_by_user(context)
     )
     if rate is None:
-        # With a rate of 0, the request rate is derived from each build's measured throughput.
-        # That measurement only happens if the two builds take turns to receive load.
+        # A rate of 0 means that each build's request rate is derived from its throughput. Throughput is only measured
+        # in advance if the builds take turns to receive load, so other comparisons use the fixed default rate.
         rate = 0.0 if should_alternate_load_between_builds(plan) else DEFAULT_PLAN.rate
     spec = ComparisonSpec(
         plan=replace(plan, rate=rate),

@@ -86,7 +86,7 @@ def _list_stores_that_need_packages() -> list[str]:
 
 
 def _can_run_with_defaults(checks: Sequence[DoctorCheck]) -> bool:
-    """Returns whether the default cluster and faults work. Other faults may fail, for example without namespaces."""
+    """Returns whether `splitbrain run` would work on this machine with its default cluster and faults."""
     plan = Plan()
     required = {f"{plan.cluster} {part}" for part in ("cluster", *plan.faults)}
     return all(check.works for check in checks if check.subject in required)

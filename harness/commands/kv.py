@@ -139,7 +139,8 @@ def run_cli_command(
         if explain and not json:
             _print_request_traces(attempts)
         raise ClusterError("; ".join([str(error), *getattr(error, "__notes__", ())])) from error
-    # The client opens its session automatically, so --explain leaves that request out.
+    # Before its first request, the client opens a session with the store. The user did not ask for that step, so
+    # --explain does not show it.
     attempts = [attempt for attempt in attempts if attempt.path != "/sessions"]
     if json:
         print_json({**result, "attempts": attempts} if explain else result)
@@ -243,10 +244,11 @@ def _run_admin_subcommand(
 
 
 def _change_membership(client: Client, change: ChangeBody, nodes: list[str]) -> None:
-    """Changes the members, but rejects a new member that has no peer address.
+    """Adds or removes members of the cluster, but rejects a new member without an address for its peers.
 
-    The cluster could never reach such a member, and would keep it as a learner forever. The nodes in `nodes` need no
-    address, because they may already know each other, as in the cluster of `splitbrain node`.
+    The other nodes could never reach such a member, so it would never catch up and would stay a learner forever. Nodes
+    that the client already knows (`nodes`) are exempt, because they may have been started with each other's addresses,
+    as `splitbrain node` does.
     """
     without_address = [node.id for node in (*change.voters, *change.learners) if not node.peer and node.id not in nodes]
     if without_address and (is_voter := _fetch_voter_flags(client, nodes)):
@@ -342,7 +344,7 @@ def _print_request_traces(attempts: list[Attempt]) -> None:
 def _describe_trace_step(step: Step) -> str:
     if step.step == "redirected":
         return f"does not lead: redirected to {step.to}" if step.to else "knows no leader"
-    # Only the trace steps named "committed" and "confirmed" list the nodes of a quorum.
+    # A step that needed a quorum, such as a commit, lists in `by` the nodes that acknowledged it.
     if step.by:
         return f"{step.step} by {', '.join(step.by)}: {len(step.by)} of {step.members}"
     if step.step in TRACE_STEP_TEMPLATES:

@@ -61,8 +61,11 @@ class Lesson(msgspec.Struct, frozen=True):
     # A run's step-by-step animation has several chapters. The tutorial shows the one whose title contains this text.
     chapter_title_part: str
     make_scenario: Callable[[int], Scenario]  # Builds the scenario to simulate from a random seed.
-    required_leader: str = ""  # If this is set, only runs in which this node was elected can be used.
-    start_ns: int | None = None  # Events before this time only set the scene, and the tutorial does not show them.
+    # The lesson's text may name a particular leader, such as n1. If this is set, only runs that elected that node are
+    # used.
+    required_leader: str = ""
+    # If this is set, the tutorial shows the simulated run only from this time on, and skips the setup before it.
+    start_ns: int | None = None
 
 
 def _make_random_scenario(
@@ -76,7 +79,8 @@ def _make_random_scenario(
 def _make_bank_scenario(seed: int, *, build: str) -> Scenario:
     """Returns a scenario with two simultaneous withdrawals from one bank account.
 
-    A transfer of 0 comes first, so that the initial balance appears in the Raft log.
+    The tutorial shows Raft log entries, and the initial balance has none. So the scenario starts with a transfer of 0,
+    which changes nothing but creates an entry that shows the balance.
     """
     empty_transfer = {"from": SHARED_ACCOUNT, "to": SHARED_ACCOUNT, "amount": 0}
     first_operation = PlannedOp(SECOND // 2, len(WITHDRAWALS), BANK_WORKLOAD, "transfer", BANK_KEY, empty_transfer)

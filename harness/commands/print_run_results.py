@@ -93,8 +93,8 @@ def _print_pages_and_commands(record: RunResult) -> None:
     if (visualiser := page.with_name(VISUALISER_FILE)).is_file():
         print_lines_with_label("visualiser", str(visualiser))
     print_lines_with_label("again", record.command)
-    # On real nodes, `--faults chaos` chooses faults based on what earlier runs have tried.
-    # Repeating the command would inject different faults, so the `replay` command is printed.
+    # A failing run also gets a `replay` command, which injects the recorded faults again. On real nodes, this matters
+    # for `--faults chaos`: it prefers faults that no run has tried yet, so the original command would choose others.
     if (record.cluster == "sim" or record.coverage) and record.outcome == Outcome.VIOLATION and record.run:
         print_lines_with_label("replay", shlex.join([PROGRAM, "replay", relative_to_cwd(Path(record.run))]))
 
@@ -132,9 +132,9 @@ def print_results_of_runs(records: Sequence[RunResult]) -> None:
 
 
 def print_simulator_coverage(coverage: Coverage, *, list_probes: bool) -> None:
-    """Prints how many of the simulator's coverage probes (markers for rare situations) the runs have reached.
+    """Prints how many rare situations of the protocol occurred in the simulated runs, out of all that are tracked.
 
-    Optionally, also prints a table of all probes.
+    With `list_probes`, also prints a table that shows how often each situation occurred.
     """
     rows = coverage_rows(coverage)
     hit_rows = [row for row in rows if row.hits]

@@ -78,10 +78,10 @@ class Claim(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # The anomaly counts as reproduced if a run violates one of these rules.
     confirming_rules: tuple[str, ...] = msgspec.field(default=(), name="shows")
     max_runs: Annotated[int, msgspec.Meta(ge=1)] = msgspec.field(default=10, name="runs")
-    # Why Splitbrain cannot test for the anomaly. If this is set, `run_options` and `confirming_rules` are empty.
+    # If Splitbrain cannot test for this anomaly, this says why. The fields that describe a test are then empty.
     untestable_reason: str = msgspec.field(default="", name="untried")
-    # The store settings (NAME=VALUE) that the published analysis used.
-    # The user's --set cannot override them, because a violation under other settings would have a different cause.
+    # The store's settings (NAME=VALUE) under which the published analysis found the anomaly. The user's --set cannot
+    # override them, because a violation under other settings would not confirm the published one.
     required_settings: tuple[str, ...] = msgspec.field(default=(), name="requires")
 
     def __post_init__(self) -> None:
@@ -208,9 +208,9 @@ def _index_settings_by_name(settings: Iterable[str]) -> dict[str, str]:
 
 
 def _try_claim(claim: Claim, options: list[str], seeds: range) -> ClaimResult:
-    """Runs one seed after another until a reported anomaly occurs.
+    """Tries to reproduce an anomaly from a published report, by running one seed after another until it occurs.
 
-    If all runs are inconclusive, the anomaly gets the status "not tried".
+    If every run is inconclusive, nothing has been learned. The status is then "not tried" instead of "not seen".
     """
     result = ClaimResult(claim.statement, ClaimStatus.NOT_TRIED, command=shlex.join([PROGRAM, "run", *options]))
     started = time.monotonic()

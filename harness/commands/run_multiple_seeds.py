@@ -16,7 +16,7 @@ from splitbrain.harness.runner.run import ReportPolicy, run_plan
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.progress import make_progress_reporter
 
-# A safety factor for predicting whether another run fits the time budget. It multiplies the average run time.
+# To predict whether the next run will use up the time budget, it is assumed to take this many times the average run.
 RUN_DURATION_MARGIN = 1.2
 
 
@@ -34,8 +34,9 @@ def run_seeds_sequentially(
         elapsed_seconds = time.monotonic() - started
         if budget_seconds is not None and results and elapsed_seconds >= budget_seconds:
             break
-        # Writing an HTML report takes time away from testing. So a passing run gets a report only if it may be the last
-        # run. That report covers the faults that all runs have tried.
+        # Writing an HTML report takes time away from testing, so most passing runs get none. The last run needs one,
+        # because its report shows which faults all runs together have tried. With a time budget, it can only be
+        # estimated which run will be the last.
         expected_seconds = elapsed_seconds / len(results) if results else plan.seconds
         expected_end = elapsed_seconds + RUN_DURATION_MARGIN * expected_seconds
         may_be_last = budget_seconds is None or seed == seeds[-1] or expected_end >= budget_seconds
@@ -56,7 +57,7 @@ def run_seeds_sequentially(
 
 
 def group_violations(results: Sequence[RunResult]) -> dict[str, list[int]]:
-    """Groups runs by their type of violation: maps each failure signature to run numbers, which start at 1."""
+    """Returns which runs had which type of violation, such as {"stale-read/follower": [1, 4]}. Runs count from 1."""
     groups: dict[str, list[int]] = {}
     for number, result in enumerate(results, 1):
         for signature in violation_signatures(result.findings):

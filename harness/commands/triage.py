@@ -118,8 +118,8 @@ def find_campaign_folder(results: Path, name: str) -> Path:
     """
     all_folders = [path.parent for path in results.glob(f"*/{METADATA_FILE}")]
     if name:
-        # The symlink `results/NAME` may be missing, because it never replaces a file or folder of that name.
-        # The campaign's newest folder is the fallback.
+        # `results/NAME` is normally a symlink to the newest folder of that campaign. The link is not created if a file
+        # or folder already has that name, so the newest folder is also looked up directly.
         latest = list_campaign_folders(results, name)[-1:] if results.is_dir() else []
         candidates = [path for path in (Path(name), results / name, *latest) if (path / METADATA_FILE).is_file()]
     else:
@@ -193,7 +193,8 @@ def _make_known_failure(group: GroupSummary, status: TriageStatus) -> KnownFailu
 
 def _update_group_status(group: GroupSummary, known: Sequence[KnownFailure]) -> GroupSummary:
     """Returns a failure group with its status and note updated from the list of known failures."""
-    # Old summaries lack `build_signatures`. Every build is then assumed to have had every signature.
+    # A summary from an older release lists the group's builds and its symptoms (signatures), but not which build had
+    # which symptom. Every build is then assumed to have had all of them.
     build_signatures = group.build_signatures or list(itertools.product(group.builds, group.all_signatures))
     status, note = (
         classify_failure_as_new_or_known(known, build_signatures),

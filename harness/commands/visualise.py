@@ -35,7 +35,7 @@ def run_cli_command(run: RunArgument = "latest", out: ResultsOption = "results",
     folder = find_run_folder(Path(out), run)
     page = folder / VISUALISER_FILE
     if page.is_file() and not any(folder.glob("nodes/*/*")):
-        # The nodes' event files have been deleted, so a regenerated page would show less than the existing page.
+        # The page is built from the nodes' files, which have been deleted since. Rebuilding it would lose information.
         print_notice(f"the files of the nodes were deleted, so {page.name} stays as it is")
     else:
         try:

@@ -118,8 +118,8 @@ def list_linearized_prefix(verdict: dict[str, Any]) -> list[tuple[int | None, st
 def build_counterexample_table_rows(run: RunFiles) -> list[CounterexampleRow]:
     """Returns one table row for each operation of the counterexample.
 
-    The rows show the operations as the history recorded them, because the checker's copy may omit results that its
-    proof does not need.
+    The operations are taken from the history, and not from the checker's verdict. The verdict omits results that are
+    not needed to prove the violation, but the table should show what the clients really saw.
     """
     if cycle := find_dependency_cycle(run):
         return [_build_cycle_row(number, *edge) for number, edge in enumerate(cycle, start=1)]
@@ -171,7 +171,10 @@ def _format_possible_states(verdict: dict[str, Any]) -> str:
 
 
 def _abbreviate_state(state: str) -> str:
-    """Cuts the middle out of a long model state, because two states usually differ at the end."""
+    """Shortens the text of a long value, such as a list, by cutting out its middle.
+
+    The end is kept, because two versions of such a value usually differ at the end.
+    """
     if len(state) <= MAX_STATE_LENGTH:
         return state
     return f"{state[: MAX_STATE_LENGTH // 3]} {ELLIPSIS} {state[-MAX_STATE_LENGTH // 2 :]}"

@@ -43,13 +43,16 @@ class Tile(msgspec.Struct, frozen=True):
     name: str
     state: TileState
     total_tries: int
-    recent_tries: int  # The number of tries in the displayed run or campaign, without earlier runs.
+    # How often the run or campaign that the page is about has tried this fault. `total_tries` includes earlier runs
+    # too.
+    recent_tries: int
 
 
 class TileRow(msgspec.Struct, frozen=True):
-    """One row in the grid of tried and untried faults.
+    """One row in the grid that shows which faults have been tried on a store.
 
-    A row has all variants of one fault type, or all crash points in one phase of a node's life, such as its restart.
+    A row has either all variants of one fault type, such as the shapes of a partition, or all file system calls at
+    which a node can be crashed during one activity, such as restarting.
     """
 
     name: str

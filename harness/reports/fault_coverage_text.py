@@ -62,7 +62,7 @@ def coverage_headline(coverage: CoverageMap) -> str:
 
 
 def list_faults_preceding_violations(coverage: CoverageMap) -> list[str]:
-    """Lists the names of the faults and crash points that were injected directly before a violation."""
+    """Lists the faults that may have exposed a bug, because each was the last one injected before a violation."""
     points = [
         f"{tile.name} ({phase.name})"
         for phase in coverage.phases

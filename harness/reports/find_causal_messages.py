@@ -67,7 +67,8 @@ def find_causal_messages(run_folder: Path, node: str, clock_offset_ns: int) -> l
 def _to_message_event(record: Mapping[str, Any], arrival_ns: int, clock_offset_ns: int) -> VisualiserEvent:
     """Converts a message from the simulator's trace into an event for the sequence diagram.
 
-    A message is normally drawn at the time when it was sent. A long-delayed message is drawn just before its arrival.
+    A message is normally drawn at the time when it was sent. A message that the network delayed for long is drawn just
+    before its arrival instead, so that it appears next to the events that it caused.
     """
     shown_at_ns, delay_seconds = record["t"], 0.0
     if arrival_ns - record["t"] > MAX_NORMAL_DELAY_NS:

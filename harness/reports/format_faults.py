@@ -53,7 +53,10 @@ def _format_one_way_links(links: set[tuple[str, str]]) -> str:
 
 
 def format_evidence_lines(evidence: dict[str, Any], omit: Collection[str] = ()) -> list[str]:
-    """Formats the observations that show a fault's effect as `name: value` lines. Many counters become one sum."""
+    """Formats the observations that show a fault's effect as `name: value` lines.
+
+    If a value is a long table of counters, only their sum and the largest ones are shown.
+    """
     lines = []
     for name, value in evidence.items():
         if name in omit:
@@ -67,7 +70,10 @@ def format_evidence_lines(evidence: dict[str, Any], omit: Collection[str] = ()) 
 
 
 def _is_large_counter_table(name: str, value: Any) -> bool:
-    """Returns whether `value` is a dict with too many counters to list. A dict of process ids does not count."""
+    """Returns whether `value` is a dict with so many counters that a report should show their sum instead.
+
+    A dict of process ids also has integer values. Their sum would be meaningless, so such a dict returns False.
+    """
     if not isinstance(value, dict) or len(value) <= MAX_LISTED_COUNTERS or "pid" in name:
         return False
     return all(isinstance(count, int) and not isinstance(count, bool) for count in value.values())

@@ -99,7 +99,7 @@ def _describe_rule_and_role(failure: str) -> str:
 
 
 def format_reason(finding: Finding) -> str:
-    """Returns a finding as one entry of a run's `reasons`."""
+    """Formats a finding, such as a violation, as one line for the list of reasons why a run got its outcome."""
     summary, *details = finding.lines
     return "; ".join([_prefix_with_check(finding, summary), *details])
 
@@ -109,7 +109,7 @@ def format_reasons(findings: Iterable[Finding]) -> list[str]:
 
 
 def format_headline(finding: Finding) -> str:
-    """Returns a finding for a headline. A violation loses its prefix, such as `safety:`, and keeps its evidence."""
+    """Formats a finding as a headline. For a violation, it says what happened without a prefix such as `safety:`."""
     if finding.outcome == Outcome.VIOLATION and finding.evidence:
         return "; ".join(finding.lines)
     return format_reason(finding)
@@ -121,7 +121,8 @@ def format_finding_for_terminal(finding: Finding) -> list[str]:
         return [_summarize_invalid_history(finding), *split_explanation_into_short_lines(finding.evidence)]
     summary, *details = finding.lines
     first_line = _prefix_with_check(finding, summary)
-    # Evidence that already has several lines can quote a node's log, and such quotes must stay intact.
+    # A long message is split into shorter lines below. A message that already has several lines is left as it is,
+    # because it may quote a node's log, and splitting would distort the quote.
     if details or len(first_line) <= MAX_VERDICT_LINE_LENGTH:
         return [first_line, *details]
     if finding.check == Check.INVARIANT:
@@ -153,7 +154,7 @@ def _summarize_invalid_history(finding: Finding) -> str:
 
 
 def _prefix_with_check(finding: Finding, evidence: str) -> str:
-    """Prefixes `evidence` with the name of the check that produced the finding, such as `safety: log:`."""
+    """Prefixes the text `evidence` with the check that produced the finding, such as `liveness:` or `safety: exit:`."""
     fields = msgspec.structs.asdict(finding) | {"evidence": evidence}
     match finding.check:
         case Check.HISTORY:

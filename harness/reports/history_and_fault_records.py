@@ -81,7 +81,7 @@ class RecordedOperation(msgspec.Struct):
 
     @property
     def latency_ns(self) -> int | None:
-        """Returns the time that the store took, which excludes the client's backoff between attempts."""
+        """Returns the operation's duration, without the time that the client itself waited before retrying."""
         if self.completion is None:
             return None
         return max(0, self.completion.t - self.invocation.t - self.completion.backoff_ns)
@@ -173,7 +173,7 @@ class RecordedFault(msgspec.Struct):
 
     @property
     def is_confirmed(self) -> bool:
-        """Returns whether there is evidence both that the fault took effect and that the cluster recovered."""
+        """Returns whether the harness has verified both that the fault took effect and that healing it worked."""
         return self.took_effect and self.has_recovered
 
     @property

@@ -39,8 +39,8 @@ STATE_CHANGE_WEIGHT = 6.0
 ERROR_WEIGHT = 3.0
 ORDINARY_WEIGHT = 1.0
 MAX_ORDINARY_LINE_DISTANCE_NS = 300 * MILLISECOND
-# This is added to a log line's distance from the violation.
-# Otherwise a line at distance zero would always rank first, whatever its weight.
+# Log lines are ranked by their distance in time from the violation, divided by a weight for how informative they are.
+# This constant is added to every distance. Without it, a line at distance zero would rank first whatever its weight.
 BASE_DISTANCE_NS = 20 * MILLISECOND
 
 STATE_CHANGE_KEYWORDS = re.compile(
@@ -53,8 +53,8 @@ ERROR_KEYWORDS = re.compile(
     r"|truncat|corrupt|disconnect|unreach|stale|down\b",
     re.IGNORECASE,
 )
-# Matches a log line that starts a message: it contains a word and is not indented.
-# Indented lines continue the previous message.
+# Matches a log line that starts a new message: it contains a word and is not indented. An indented line, as in a stack
+# trace, only continues the previous message.
 MESSAGE_LINE = re.compile(r"\S.*[^\W\d]{2}")
 NUMBER_OR_HEX_ID = re.compile(r"\W*[\da-f]*\d\w*[\W\d]*")
 HIDDEN_JSON_LOG_FIELDS = frozenset({"ts", "time", "timestamp", "caller", "logger"})
@@ -144,7 +144,10 @@ def _iter_written_values(operation: RecordedOperation) -> Iterator[_WrittenValue
 def _group_similar_lines(
     run: RunFiles, node: str, start_ns: int, end_ns: int, written_values: Collection[_WrittenValue]
 ) -> list[list[LogLine]]:
-    """Reads a node's log lines, and groups those that mention the same written value or differ only in numbers."""
+    """Reads a node's log lines and groups near-duplicates, so that a report can show just one line of each group.
+
+    Lines belong to one group if they mention the same value that a client wrote, or if they differ only in numbers.
+    """
     offset_ns = run.log_clock_start_ns
     if offset_ns is None:
         return []
@@ -165,7 +168,8 @@ def _weigh_by_keywords(file: str, text: str) -> float:
         return STATE_CHANGE_WEIGHT
     if ERROR_KEYWORDS.search(text):
         return ERROR_WEIGHT
-    # A file in the node's data folder may contain stored data rather than log messages.
+    # Files in the node's data folder may hold stored data rather than log messages. So their lines are ignored (weight
+    # 0) unless they contain one of the keywords above.
     if file.startswith("data/"):
         return 0.0
     return ORDINARY_WEIGHT
@@ -188,7 +192,8 @@ def _rank_line_groups(groups: list[list[LogLine]], points: Collection[PointOfInt
 
 def _pick_representative_line(similar_lines: list[LogLine], points: Collection[PointOfInterest]) -> LogLine:
     if similar_lines[0].weight == WRITTEN_VALUE_WEIGHT:
-        # Of the lines that mention a client's value, the earliest shows when the node received that value.
+        # These lines all mention the same value that a client wrote. The earliest one is the most useful, because it
+        # shows when the node received that value.
         return min(similar_lines, key=lambda line: line.at_ns)
     nearest = min(similar_lines, key=lambda line: score_log_line_distance_from_violation(line, points))
     # A message that a node logs all the time is less informative, so repetitions reduce its weight.
@@ -201,7 +206,11 @@ def _mentions_value(text: str, written: _WrittenValue) -> bool:
 
 
 def _shorten_log_line(text: str, written_values: Collection[_WrittenValue]) -> str:
-    """Returns a line for display. A long line keeps its beginning and the part that mentions a written value."""
+    """Shortens a log line for display.
+
+    A long line keeps its beginning. If it later mentions a value that a client wrote, the text around that value is
+    kept too.
+    """
     text = _flatten_json_log_line(text)
     if len(text) <= MAX_LINE_LENGTH:
         return text

@@ -32,10 +32,10 @@ NODE_MESSAGE_LOG = "stdout.log"
 CLIENTS_LANE = "clients"
 MAX_DIAGRAM_MESSAGES = 100
 MAX_DIAGRAM_LANES = 9
-# Nodes may still replicate an operation after its response, so the diagram of one operation continues for this long.
+# The diagram of one operation continues for this long after the response, to show replication that happens afterwards.
 REPLICATION_WINDOW_NS = 500 * MILLISECOND
-# A message is attributed to the operation whose value it carries.
-# Values that more than this many operations wrote are too ambiguous for that, and are ignored.
+# To find the messages between nodes that belong to an operation, the diagram looks for the value that the operation
+# wrote. If more than this many operations wrote the same value, it does not identify the operation, and is not used.
 MAX_USES_OF_DISTINCTIVE_VALUE = 10
 # These fields of a message body belong to the protocol, and never contain a value that a client wrote.
 PROTOCOL_FIELDS = frozenset({"type", "msg_id", "in_reply_to", "key"})
@@ -166,10 +166,11 @@ def _iter_run_messages(run: RunFiles) -> Iterator[RecordedMessage]:
 def _filter_related_messages(
     messages: Iterable[RecordedMessage], op_ids: set[str], values: set[Any]
 ) -> Iterator[RecordedMessage]:
-    """Yields the requests and responses of some operations, and the messages that carry their values between nodes.
+    """Yields the network messages that belong to the operations in `op_ids`.
 
-    Nodes often resend a value forever. For each link and value, only the first delivered message and the first lost
-    message are yielded.
+    These are the clients' requests, the responses, and the messages between nodes that contain one of the `values` that
+    the operations wrote. Nodes often resend a value forever, which would flood the diagram. So for each link and value,
+    only the first delivered message and the first lost message are yielded.
     """
     request_ids: set[tuple[str, Any]] = set()
     seen_transfers: set[tuple[object, ...]] = set()
@@ -205,7 +206,8 @@ def _format_message_statistics(run: RunFiles) -> str:
     Maelstrom users compare their programs by these numbers.
     """
     message_count = sum(CLIENTS_LANE not in _source_and_target_lanes(message) for message in _iter_run_messages(run))
-    # Reads after the last update are not counted as operations. They only wait for the nodes to converge.
+    # The reads after the last update only wait for the nodes to converge. Counting them as operations would make the
+    # number of messages per operation look too low, so the count stops at the last update.
     update_numbers = (
         number
         for number, operation in enumerate(run.operations, start=1)
@@ -222,9 +224,9 @@ def _format_message_statistics(run: RunFiles) -> str:
 
 
 def _measure_propagation_delays_ns(operations: Iterable[RecordedOperation]) -> list[int]:
-    """Returns how long each element that was added to a set took to become visible.
+    """Returns, for each element that was added to a set, how long reads could still miss it.
 
-    The delay lasts from the acknowledgement of the add until the last read that lacked the element.
+    This is the time from the acknowledgement of the add to the start of the last read that did not return the element.
     """
     successful = [operation for operation in operations if operation.type == "ok"]
     acknowledged_ns = {
@@ -239,7 +241,7 @@ def _measure_propagation_delays_ns(operations: Iterable[RecordedOperation]) -> l
         observed = set(result) if isinstance(result, list) else set()
         for element in acknowledged_ns.keys() - observed:
             delays_ns.append(max(0, read.start_ns - acknowledged_ns.pop(element)))
-    # The elements still in `acknowledged_ns` appeared in every later read, so their propagation delay is zero.
+    # The loop has removed every element that some read missed. No read missed the others, so their delay is zero.
     return delays_ns + [0] * len(acknowledged_ns)
 
 

@@ -73,13 +73,15 @@ def _explain_root_cause(findings: Sequence[Finding]) -> list[str]:
     root_cause = sort_root_causes_first(findings)[0]
     if root_cause.outcome != Outcome.VIOLATION or len(root_cause.lines) == 1:
         return _split_into_sentences(format_headline(root_cause))
-    # Evidence with several lines can quote a node's log, so its lines must not be split any further.
+    # A message with several lines may quote a node's log. Splitting it into sentences would distort the quote, so each
+    # line is kept whole.
     return [_end_with_period(capitalize_sentence(line), unless_ends_with=".!?`") for line in root_cause.lines]
 
 
 def _split_into_sentences(text: str) -> list[str]:
     """Splits a message into sentences, the first of which is short enough for a headline."""
-    # A concrete example of an anomaly makes a better headline than the name of the isolation level that it breaks.
+    # For a transaction anomaly, the checker first names the broken isolation level, and then gives a concrete example.
+    # The example makes the better headline, so it is moved to the front.
     text = TRANSACTION_EXPLANATION.sub(r"\g<example> \g<level>\g<rest>", text)
     first, *others = re.split(r"(?<=[.!?])\s+(?=[A-Z\"'(])", capitalize_sentence(text))
     return [_end_with_period(sentence, unless_ends_with=".!?)") for sentence in (*_split_long_headline(first), *others)]

@@ -25,7 +25,8 @@ PHASE_LABELS = {
     "during": "during the faults",
     "after": "after the faults",
 }
-# A write outage is blamed on a fault if the fault starts within this time after the last successful write.
+# A report names the fault during which writes stopped succeeding. The last successful write usually comes shortly
+# before that fault, so a fault that starts up to this long after that write still counts.
 MAX_FAULT_DELAY_SECONDS = 0.5
 
 
@@ -76,7 +77,8 @@ def _describe_longest_gap(run: RunFiles, write_gaps: pd.DataFrame) -> str:
         return ""
     start_seconds = float(longest["start_s"].iloc[0])
     text = f": from {start_seconds:.1f} s on"
-    # The gap is also given in election timeouts, but only for the built-in store, whose timeout is known.
+    # For the built-in store, the outage is also expressed as a multiple of the Raft election timeout. The election
+    # timeouts of other stores are not known.
     if run.stored_plan.get("system", BUILTIN) == BUILTIN and not run.imported_from:
         text += f", {float(longest['seconds'].iloc[0]) / ELECTION_TIMEOUT_SECONDS:.1f} election timeouts"
     window_ns = start_seconds * SECOND, (start_seconds + MAX_FAULT_DELAY_SECONDS) * SECOND

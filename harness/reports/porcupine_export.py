@@ -1,7 +1,7 @@
 """Exports the history of the non-linearizable key for Porcupine's visualiser (visualization.go).
 
-Porcupine places operations by the order of their events, and not by their times. Event number n of the history gets the
-position 2n + 1. That leaves the even positions free for annotations about faults and elections.
+Porcupine's horizontal axis shows the order of events, and not their times. The history's events get the odd positions
+1, 3, 5 and so on. A note about a fault or an election can then go between any two events, at an even position.
 """
 
 from __future__ import annotations
@@ -57,7 +57,10 @@ def build_porcupine_visualization(run: RunFiles) -> dict[str, Any]:
 
 
 def _may_constrain_key(operation: RecordedOperation, key: Any) -> bool:
-    """Returns False for operations on other keys, for failed operations, and for reads without a result."""
+    """Returns whether an operation matters for the linearizability of `key`.
+
+    An operation does not matter if it is on another key, if it definitely failed, or if it is a read without a result.
+    """
     if operation.invocation.key != key or operation.type == "fail":
         return False
     return operation.type == "ok" or not operation.is_read

@@ -188,7 +188,8 @@ RULE_BY_CHECK: dict[str, str] = {
     Check.LOG: "clean-log",
     Check.REPLICAS: "replicas-agree",
 }
-# For these anomalies, a report quotes the specific rule given here, and not the store's consistency model.
+# A report states the rule that a violation broke, which is normally the store's consistency model. The anomalies here
+# break a simpler rule, such as that a failed write must never take effect, so the report states that rule instead.
 RULE_BY_ANOMALY = {
     history_rules.REFUSED: "failed-stays-failed",
     history_rules.LOST: "done-stays-done",

@@ -208,7 +208,7 @@ def _read_index_cache(path: Path) -> dict[str, _CachedRow]:
 
 
 def _write_index_cache(path: Path, cache: dict[str, _CachedRow]) -> None:
-    """Ignores errors, because a missing cache only makes the next listing slower."""
+    """Saves the cached rows of the list of runs. Errors are ignored, because they only make the next listing slower."""
     temporary_path = temporary_path_for(path)
     with contextlib.suppress(OSError, UnicodeEncodeError):
         temporary_path.write_bytes(msgspec.msgpack.encode((CACHE_VERSION, cache)))

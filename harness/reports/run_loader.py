@@ -33,13 +33,14 @@ from splitbrain.harness.util.files import JSON_DECODE_ERRORS
 
 T = TypeVar("T")
 
-# The folder checks/ has one verdict file per workload, plus these two files for checks of the nodes' internal state.
+# A run's folder checks/ has one verdict file per workload, and two more with the following names. One is for Raft's
+# safety properties, and the other for the comparison of the nodes' disks.
 RAFT_PROPERTIES_CHECK = "promises"
 DISK_COMPARISON_CHECK = "disks"
 
 
 class _PlanSchema(msgspec.Struct):
-    """The types of the plan's fields that reports read."""
+    """The expected types of those run settings in run.json that reports use."""
 
     build: str | None = None
     nodes: Annotated[int, msgspec.Meta(ge=0, le=1000)] = 0
@@ -143,7 +144,8 @@ class RunFiles(msgspec.Struct):
 
         If several histories are invalid, this is the verdict that the run's headline is about.
         """
-        # A verdict with the key "broken" is about the nodes' invariants and not about a history.
+        # `self.checks` also has the verdict on Raft's invariants, which is not about a history. Only that verdict has
+        # the field "broken", which lists the broken invariants.
         verdicts = [check for check in self.checks if check.get("verdict") == "invalid" and "broken" not in check]
         for finding in sort_root_causes_first(self.findings):
             if finding.check == Check.HISTORY:
@@ -152,10 +154,10 @@ class RunFiles(msgspec.Struct):
 
     @property
     def broken_invariant(self) -> BrokenInvariantAt | None:
-        """Returns the run's earliest broken invariant, failed assertion or node crash.
+        """Returns the time and place of the run's first broken invariant, failed assertion or node crash.
 
-        Returns None if the run had no violation, if the checker rejected the history, or if no event gives the
-        violation's time.
+        Reports show this for a violation that has no counterexample. So the result is None if the run had no violation,
+        or if a history is invalid. It is also None if no recorded event gives the time of the failure.
         """
         if self.metadata.get("outcome") != Outcome.VIOLATION or self.invalid_verdict is not None:
             return None
@@ -177,7 +179,8 @@ def read_run(folder: Path) -> RunFiles:
         msgspec.DecodeError: run.json is corrupt. Splitbrain writes that file atomically, so another program changed it.
     """
     content = (folder / "run.json").read_bytes()
-    # The first pass only validates the types. The second pass keeps all fields, including unknown ones.
+    # run.json is decoded twice. Decoding with the schema checks the types, but drops the fields that the schema lacks.
+    # So the result comes from decoding it as a plain dict.
     msgspec.json.decode(content, type=_MetadataSchema)
     metadata = msgspec.json.decode(content, type=dict[str, Any])
     warnings: list[str] = []
@@ -211,9 +214,10 @@ def list_elections(run: RunFiles) -> list[NodeInterval]:
 
 
 def _find_verdict_of_finding(verdicts: list[dict[str, Any]], finding: Finding) -> dict[str, Any] | None:
-    """Returns the checker's verdict from which a finding was made.
+    """Returns the checker's full verdict for a finding that reports an invalid history.
 
-    The best match is a verdict with the same explanation. The next best is a verdict on the same workload.
+    A finding has no reference to its verdict. So this looks for a verdict with the same explanation, or failing that,
+    for one about the same workload.
     """
     identifiers = (finding.evidence, finding.subject)
     return max(
@@ -230,7 +234,8 @@ def _parse_violation_event(event: dict[str, Any], crashed_nodes: Collection[str]
         if "evidence" in event:
             return BrokenInvariantAt(event["t"], node, str(event["evidence"]), str(event.get("rule") or ""))
         if event.get("sentence"):
-            # Earlier releases stored the rule and the evidence as one message.
+            # Earlier releases stored the name of the broken rule and what was observed in one string, which is split
+            # here.
             (finding,) = parse_legacy_failure_messages([f"safety: {event['sentence']}"])
             return BrokenInvariantAt(event["t"], node, finding.evidence, finding.rule)
     elif event.get("kind") == "process-exited":
@@ -266,8 +271,9 @@ def _read_verdicts(checks_folder: Path, warnings: list[str]) -> list[dict[str, A
         except JSON_DECODE_ERRORS:
             warnings.append(f"checks/{path.name} is incomplete, and was skipped")
             continue
-        # Some verdicts name no key, such as a wrong total in the bank workload. Reports then show the key of the first
-        # impossible operation. Transactions are skipped, because they may have several keys.
+        # Reports show which key a violation is about, but some verdicts name none, such as a wrong total in the bank
+        # workload. The key of the first operation that could not be linearized is used then. That does not work for a
+        # transaction, which may have several keys.
         first_impossible = verdict.get("first_impossible") or {}
         if verdict.get("key") is None and first_impossible.get("f") != "txn":
             verdict["key"] = first_impossible.get("key")
@@ -296,7 +302,8 @@ def _group_phases_by_fault(lines: Iterable[dict[str, Any]]) -> list[RecordedFaul
         fault_id = str(line.get("fault", "?"))
         kind = str(line.get("kind", ""))
         fault = faults.setdefault(fault_id, RecordedFault(fault_id, str(line.get("family", "")), kind, kind))
-        # A fault's first line in faults.jsonl cannot name the target node yet, so later descriptions replace it.
+        # faults.jsonl has a line for each stage of a fault. The first line is written before the target node has been
+        # chosen, so later lines have a more precise description, which replaces the earlier one.
         fault.description = str(line.get("says") or fault.description)
         fault.resolved = {**fault.resolved, **(line.get("resolved") or {})}
         phase, at_ns = str(line.get("phase", "")), int(line.get("t", 0))

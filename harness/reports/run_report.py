@@ -219,7 +219,8 @@ def _build_chart_variables(run: RunFiles) -> TemplateVariables:
 def _build_check_variables(run: RunFiles) -> TemplateVariables:
     checks, raft_properties = run.checks, run.raft_properties
     if not run.has_raft_events:
-        # Without Raft events, the checks of Raft's invariants and terms pass vacuously, so the report omits them.
+        # The checks of Raft's invariants use the events that nodes report, such as elections and commits. This store
+        # reported none, so these checks passed without testing anything, and the report omits them.
         checks = [check for check in checks if check.get("broken") != []]
         raft_properties = [item for item in raft_properties if item.get("name") != "terms-and-logs"]
     return {
@@ -236,10 +237,10 @@ def _compress_vega_bundle() -> Markup:
 
 
 def _format_rerun_command(run: RunFiles) -> str:
-    """Returns the command that repeats a run.
+    """Returns the command that repeats a run, which is normally the run's original command.
 
-    This is `replay` for a failing run whose faults depended on earlier runs. Its original command would now choose
-    different faults.
+    With `--faults chaos`, a run on real nodes prefers faults that no run has tried yet, so the same command would now
+    choose other faults. If such a run has failed, the result is `splitbrain replay`, which injects the recorded faults.
     """
     if run.coverage is not None and get_recorded_run_outcome(run) == Outcome.VIOLATION:
         return shlex.join([PROGRAM, "replay", path_to_text(os.path.relpath(run.folder))])
@@ -274,7 +275,7 @@ def _summarize_duration(run: RunFiles) -> str:
     text = f"{round(planned_seconds, 2):g} s"
     if extended_seconds := run.metadata.get("extended_seconds"):
         text += f", extended by {extended_seconds:.3g} s"
-    # A simulation stops at the first broken invariant, but a real cluster keeps running.
+    # A simulation stops at the first broken invariant, so it ended earlier than planned. A real cluster keeps running.
     if run.metadata.get("cluster") == "sim" and (broken := run.broken_invariant):
         text += f", ended at {broken.at_ns / SECOND:.2f} s"
     return text
@@ -284,7 +285,8 @@ def _explain_violation_below_headline(run: RunFiles, *, has_table: bool) -> list
     """Returns the sentences that explain a violation, except those already in the report's headline or table."""
     sentences = explain_outcome(run)
     if has_table:
-        # The checker's sentence with "Let:" lists the transactions. It is dropped because the table lists them too.
+        # The checker's explanation defines the transactions T1, T2 and so on in a sentence that starts with "Let:". The
+        # report's table already shows them, so that sentence is dropped.
         return [sentence for sentence in sentences if "Let:" not in sentence][1:]
     if run.invalid_verdict:
         return sentences

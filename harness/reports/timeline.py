@@ -190,11 +190,11 @@ def select_operations_near(
 ) -> tuple[list[RecordedOperation], tuple[int, int]]:
     """Selects the operations to draw in the timeline of a run that has too many to draw them all.
 
-    The counterexample's operations (`core`) are always selected, plus up to `limit` others near `focus_ns`. Also
-    returns the time window in which no operation was left out.
+    The counterexample's operations (`core`) are always selected, plus up to `limit` others near the time `focus_ns`.
+    Operations on the key that has the violation are preferred. If there are at least `limit` of those, half of the
+    places go to the nearest operations on any key, so that the page still shows what all clients did around `focus_ns`.
 
-    Operations on the key with the violation have priority. If they alone would reach the limit, they get only half of
-    it, so that the page still shows all clients near `focus_ns`.
+    Also returns the time window in which no operation was left out.
     """
     if len(operations) <= limit:
         return operations, (0, END_OF_TIME_US)
@@ -250,7 +250,7 @@ def _build_operation_columns(
         invocation = operation.invocation
         label = format_operation(operation)
         tooltip_lines = _list_completion_details(operation)
-        # The tooltip of an operation in the counterexample also shows the values that its label abbreviates.
+        # Labels abbreviate long values. For the counterexample's operations, the tooltip shows a longer version.
         if invocation.i in core_indices:
             full_label = format_operation(operation, MAX_TOOLTIP_VALUE_LENGTH)
             if full_label != label:

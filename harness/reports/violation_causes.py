@@ -128,7 +128,8 @@ def _may_have_observed(observer: RecordedOperation, update: RecordedOperation) -
     else:
         observed = None
     if update.invocation.f == "add" and type(observed) is int:
-        # A read of a counter returns only a sum, so it may include any increment.
+        # A read of a counter returns only the sum. There is no way to tell whether this increment is part of it, so the
+        # read may have observed it.
         return True
     if isinstance(observed, list):
         return written in observed
@@ -191,7 +192,7 @@ def _list_crashes_at_points(run: RunFiles) -> list[_CrashAtPoint]:
 
 
 def _explain_crash_before_liveness_failure(run: RunFiles) -> list[str]:
-    """Describes the injected crash after which the cluster never acknowledged another update."""
+    """If the cluster stopped making progress, names the injected crash after which no update succeeded any more."""
     if not any(finding.check == Check.LIVENESS for finding in run.findings):
         return []
     updates = [operation for operation in run.operations if operation.type == "ok" and not operation.is_read]
@@ -303,12 +304,17 @@ def _explain_deposed_leader(run: RunFiles, impossible: RecordedOperation) -> Ite
     if run.has_raft_events:
         yield f"{node} had been deposed {delay} before: {successor.node} was elected at {election_time}."
     else:
-        # The harness finds this store's leader by polling, so the election may have happened before the recorded time.
+        # This store does not report its elections, so the harness polls for the leader. The election may have happened
+        # before the poll that noticed it, which is why the sentence says "at least".
         yield f"{node} had been deposed at least {delay} before: {successor.node} led at {election_time}."
 
 
 def _may_be_newly_elected(run: RunFiles, operation: RecordedOperation) -> bool:
-    """Returns whether the operation's node may have been a new leader that the harness's polling had not seen yet."""
+    """Returns whether the node that served an operation may already have been the new leader at that time.
+
+    If a store does not report its elections, the harness polls for the leader and so notices a new one late. A node
+    that was recorded as elected shortly after the operation started may therefore have been the leader all along.
+    """
     if run.has_raft_events:
         return False
     return any(
@@ -333,10 +339,10 @@ def _find_conflicting_read(run: RunFiles, impossible: RecordedOperation) -> Reco
 
 
 def _explain_conflicting_read(read: RecordedOperation, impossible: RecordedOperation) -> str:
-    """Returns a sentence about two nodes that returned conflicting values for a read.
+    """Returns a sentence about two nodes that returned conflicting values for the same key.
 
-    The sentence blames neither node. The earlier read saw a write that was never acknowledged, so either read may be
-    the wrong one.
+    The earlier `read` saw a write that was never acknowledged, and the later one (`impossible`) did not see it. Either
+    the first node exposed the write too early, or the second node was stale. The sentence names both possibilities.
     """
     delay = _format_delay(impossible.start_ns - read.last_event_ns)
     return (
@@ -358,8 +364,8 @@ def _explain_events_after_acknowledgement(
         took_node_down = fault.family in NODE_DOWN_FAMILIES and fault.took_effect and node in fault.nodes
         if not took_node_down or not acknowledged_ns <= fault.start_ns < impossible.start_ns:
             continue
-        # A power cut can lose an unsynced update of any age.
-        # Any other crash is only blamed for losing an update that was acknowledged shortly before.
+        # A power cut discards all data that was never synced, so it can explain the loss of an update of any age. Any
+        # other crash is a plausible cause only if it came shortly after the acknowledgement.
         if fault.family == "power" or fault.start_ns - acknowledged_ns <= catch_up_ns:
             crash = NODE_DOWN_PHRASES.get(fault.family, f"went down ({fault.description})")
             delay = _format_delay(fault.start_ns - acknowledged_ns)
@@ -414,10 +420,10 @@ def _may_explain_operation(line: LogLine, operation: RecordedOperation) -> bool:
         return False
     if line.weight == WRITTEN_VALUE_WEIGHT:
         return True
-    # Lines with negative times are the node's startup messages, which explain nothing.
+    # Time 0 is the start of the run. Earlier lines are the node's startup messages, which are never relevant.
     earliest_ns = max(0, operation.start_ns - MAX_LOG_LINE_DISTANCE_NS)
-    # Log lines after a read's response cannot explain the read.
-    # For an update, later lines matter too, because the update can be lost after its acknowledgement.
+    # A read's result is fixed once it has responded, so later log lines cannot explain it. An update can still be lost
+    # after its response, so for an update, the lines shortly afterwards are relevant too.
     latest_ns = operation.last_event_ns
     if not operation.is_read:
         latest_ns += MAX_LOG_LINE_DISTANCE_NS
@@ -437,5 +443,5 @@ def _format_delay(delay_ns: int) -> str:
 
 
 def _read_time_scale(run: RunFiles) -> float:
-    """Returns the factor by which the run stretched its timeouts for a slow store. The factor is at least 1."""
+    """Returns how many times longer than normal the run's timeouts were. This is above 1 for a slow store."""
     return float(max(1.0, run.stored_plan.get("tempo") or 1.0))

@@ -24,8 +24,8 @@ from splitbrain.harness.reports.visualiser_steps import ClusterStateTracker, Vis
 from splitbrain.harness.util.units import SECOND
 
 MAX_STEPS_PER_CHAPTER = 40
-# Log replication events are loaded from this long before a chapter of the animation starts.
-# The chapter's first picture then shows the nodes' current logs.
+# Events of log replication are so numerous that they are loaded only for the periods that the animation shows. Loading
+# starts this long before each period, so that the nodes' logs are already up to date in its first picture.
 REPLICATION_LOOKBACK_NS = SECOND
 
 

@@ -34,7 +34,7 @@ from splitbrain.harness.util.units import MILLISECOND, SECOND
 
 VIOLATION_CHAPTER_TITLE = "Where it broke"
 MAX_ELECTION_CHAPTERS = 4
-# The chapter about an election also shows up to this many failed elections that preceded it.
+# When the animation shows an election, it also shows up to this many failed elections that came directly before.
 MAX_FAILED_ELECTIONS = 3
 # The animation shows every update of a run only if the run has at most this many updates.
 MAX_UPDATES_IN_OVERVIEW = 10
@@ -50,13 +50,14 @@ LABEL_OPERATORS = {"write": "=", "append": "+"}
 
 
 class ChapterQuery(msgspec.Struct, frozen=True):
-    """A filter that selects the events for one chapter of a run's step-by-step animation.
+    """A filter that selects the events for one chapter of a run's step-by-step animation, such as an election.
 
-    An event is selected if it lies between two times and `includes_event` returns True. That function sees the events
-    in chronological order, and may keep state between calls.
+    An event is selected if it lies between `start_ns` and `end_ns`, and `includes_event` returns True for it. That
+    function sees the events in chronological order, and may keep state between calls. `extra_events` are shown in
+    addition, for things that the nodes do not report, such as the responses that clients received.
 
-    The chapter shows the Raft logs around `focus_index`, or their ends if that is 0. `extra_events` come from clients,
-    log files and checks.
+    Only a few entries of each Raft log fit on the page. These are the entries around `focus_index`, or the last ones if
+    that is 0.
     """
 
     title: str
@@ -76,7 +77,10 @@ class _LogEntryFilter:
         self._nodes_that_committed: set[str] = set()
 
     def matches_event(self, event: VisualiserEvent) -> bool:
-        """Returns whether an event appends, truncates or commits the log entry. A commit counts once per node."""
+        """Returns whether an event appends, truncates or commits the log entry that this filter follows.
+
+        Every later advance of a node's commit index covers the entry too, so only each node's first such event matches.
+        """
         if event.kind == "appended":
             return bool(event.fields["first"] <= self._index <= event.fields["last"])
         if event.kind == "cut":
@@ -113,9 +117,10 @@ def build_chapter_event_filters(
 
 
 def _query_violation(run: RunFiles, startup_end_ns: int) -> ChapterQuery | None:
-    """Selects the events before an impossible response or a broken invariant.
+    """Returns the filter for the part of the animation that shows the events leading up to the violation.
 
-    The cluster's startup, which lasts until `startup_end_ns`, is left out unless the violation happened that early.
+    The cluster's startup, which lasts until `startup_end_ns`, is usually irrelevant. It is left out unless the
+    violation happened that early.
     """
     focus_index = 0
     if violating := find_violating_operation(run):
@@ -139,7 +144,8 @@ def _query_violation(run: RunFiles, startup_end_ns: int) -> ChapterQuery | None:
     entry_filter = _LogEntryFilter(focus_index)
 
     def is_relevant_to_violation(event: VisualiserEvent, _tracker: ClusterStateTracker) -> bool:
-        # After the time of the violation, only lines from the nodes' log files are still shown.
+        # The lines from the nodes' log files were already selected as relevant, so they are shown even if they come
+        # after the violation. All other events after the violation are left out.
         if event.kind == "log":
             return True
         if event.at_ns > violation_ns:
@@ -164,7 +170,7 @@ def _iter_log_line_events(run: RunFiles) -> Iterator[VisualiserEvent]:
 
 
 def _iter_core_response_events(run: RunFiles) -> Iterator[VisualiserEvent]:
-    """Yields an animation event for each response that a client received in the counterexample."""
+    """Yields an animation event for each completed operation of the counterexample, with its request and response."""
     cycle = enumerate(find_dependency_cycle(run), start=1)
     transaction_labels = {transaction.invocation.i: f"T{number}: " for number, (transaction, _) in cycle}
     for operation in list_counterexample_operations(run):
@@ -197,7 +203,7 @@ def _iter_impossibility_proof_events(run: RunFiles, violating: RecordedOperation
         for number, (_, reason) in enumerate(cycle, start=1)
     ]
     sentences.append("This response is impossible: no order of the operations explains it.")
-    # Each sentence gets a timestamp one nanosecond after the previous one, so that sorting keeps their order.
+    # The animation sorts events by time. Spacing the sentences one nanosecond apart keeps them in this order.
     for offset_ns, sentence in enumerate(sentences, start=1):
         yield make_animation_event_from_text(violating.last_event_ns + offset_ns, violating.node, "broken", sentence)
 
@@ -208,7 +214,7 @@ def _query_election(win: VisualiserEvent, previous_term: int, events: Iterable[V
     first_term = min(max(previous_term + 1, term - MAX_FAILED_ELECTIONS), term)
 
     def is_part_of_election(event: VisualiserEvent) -> bool:
-        # Role changes more than a second before the win, or after the win, are not part of this election.
+        # A node's change of role belongs to this election only if it happened in the last second before the win.
         if event.kind == "role" and not win.at_ns - SECOND <= event.at_ns <= win.at_ns:
             return False
         return any(_belongs_to_election_term(event, number) for number in range(first_term, term + 1))
@@ -266,9 +272,10 @@ def _query_entry_replication(
 def _find_write_with_known_index(
     run: RunFiles, elections: Iterable[VisualiserEvent], labels: EntryLabels
 ) -> tuple[RecordedOperation, int] | None:
-    """Returns the first write that a newly elected leader acknowledged, and the index of its Raft log entry.
+    """Chooses a write whose replication the animation can show, and returns it with the index of its Raft log entry.
 
-    Writes that start within `ELECTION_SETTLE_NS` after the election are skipped.
+    This is the first write that an elected leader acknowledged, and whose entry can be identified. Writes within
+    `ELECTION_SETTLE_NS` after the election are skipped, because some nodes may not follow the new leader yet.
     """
     index_by_label = {label: index for index, label_by_term in labels.items() for label in label_by_term.values()}
     for election in elections:

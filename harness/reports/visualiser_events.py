@@ -46,9 +46,9 @@ RawEvent = dict[str, Any]
 
 
 def read_non_replication_events(run: RunFiles) -> tuple[list[VisualiserEvent], int]:
-    """Returns a run's infrequent events, such as elections and faults. Events of log replication are left out.
+    """Returns a run's infrequent events, such as elections and faults, without the many events of log replication.
 
-    Also returns the offset between the nodes' clock and the run's clock.
+    The second result is the offset that converts a node's timestamp into the time since the start of the run.
     """
     events_by_node = {
         node: list(_iter_node_events(run.folder, node, lambda line: not REPLICATION_EVENT_PATTERN.search(line)))
@@ -61,7 +61,8 @@ def read_non_replication_events(run: RunFiles) -> tuple[list[VisualiserEvent], i
         for event in node_events
     ]
     if not events and run.has_raft_events:
-        # The nodes' own files have been deleted, but cluster.jsonl has copies of the most important events.
+        # The nodes' event files are missing, for example because they were deleted to save space. The harness has
+        # copied the most important events into cluster.jsonl, so those are used instead.
         complete_events = filter(_has_required_fields, run.cluster_events)
         events = [_to_visualiser_event(event, str(event.get("node"))) for event in complete_events]
     for fault in run.faults:

@@ -59,7 +59,7 @@ class LogEntryView(msgspec.Struct, frozen=True, rename="camel"):
 
 
 class NodeView(msgspec.Struct, frozen=True, rename="camel"):
-    """A snapshot of one node at one step. `state` is "down", "paused", or empty for a running node."""
+    """The state of one node in one picture of the animation. `state` is "down", "paused", or "" for a running node."""
 
     id: str
     role: str
@@ -133,7 +133,7 @@ class ClusterStateTracker:
     def __init__(self, node_ids: Sequence[str], entry_labels: EntryLabels) -> None:
         self.nodes = {node_id: DisplayedNode(node_id) for node_id in node_ids}
         self._entry_labels = entry_labels
-        # The voting members of the cluster, according to the latest membership that any node has used.
+        # The cluster's voters. Nodes can disagree during a membership change, so the latest report is used.
         self._voters = tuple(node_ids)
         self._votes_by_term_and_candidate: dict[int, dict[str, set[str]]] = {}
         self._blocked_links_by_fault: dict[str, list[tuple[str, str]]] = {}
@@ -285,7 +285,7 @@ class ClusterStateTracker:
     def _apply_configuration(self, node: DisplayedNode, fields: EventFields) -> Narration:
         voters, old_voters = fields.get("voters", ()), fields.get("old", ())
         self._voters = tuple(voters) or self._voters
-        # The initial configuration has no log index, and is not worth a step.
+        # The membership that the cluster starts with has no log index. It is not a change, so nothing is shown for it.
         if not fields.get("index"):
             return "", []
         if old_voters:
@@ -294,7 +294,11 @@ class ClusterStateTracker:
         return f"{node.id} uses a configuration with the members {join_with_and(voters)}.", []
 
     def _apply_fault_change(self, _node: DisplayedNode, fields: EventFields) -> Narration:
-        """Starts or ends a fault. The fields list the `down` and `paused` nodes, and the `cut` links."""
+        """Updates the displayed nodes and links when a fault starts or ends.
+
+        In `fields`, "down" and "paused" list the affected nodes, and "cut" lists the network links that the fault
+        blocks.
+        """
         self._blocked_links_by_fault[fields["fault"]] = [(source, target) for source, target in fields.get("cut", ())]
         for node in self.nodes.values():
             if node.id in fields.get("down", ()):

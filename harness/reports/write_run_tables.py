@@ -144,7 +144,10 @@ def _build_history_table(events: list[RecordedEvent]) -> pd.DataFrame:
 
 
 def build_latency_table(operations: pd.DataFrame, run: RunFiles) -> pd.DataFrame:
-    """Returns the latency quantiles of the ok operations per phase and function. The value `all` marks the totals."""
+    """Returns the latency quantiles of successful operations, by type of operation and by phase of the run.
+
+    The phases are before, during and after the faults. Rows with the value `all` combine all phases, or all types.
+    """
     is_ok = operations["type"] == "ok"
     successful = operations[is_ok].assign(
         phase=_label_fault_phases(operations["start"], run.faults)[is_ok],
@@ -216,7 +219,8 @@ def build_unavailability_table(run: RunFiles) -> pd.DataFrame:
 
 def _find_longest_write_gap(updates: list[RecordedOperation]) -> Iterator[_WriteGap]:
     boundaries_ns = [0, *sorted(update.last_event_ns for update in updates if update.type == "ok")]
-    # If the store never acknowledges a write again, the final gap ends at the last attempted write.
+    # An outage is the time between two acknowledged writes. If the store never recovered, the last outage has no such
+    # end. It is then measured up to the last write that a client attempted.
     last_invocation_ns = max((update.start_ns for update in updates), default=0)
     boundaries_ns.append(max(last_invocation_ns, boundaries_ns[-1]))
     start_ns, end_ns = max(itertools.pairwise(boundaries_ns), key=lambda pair: pair[1] - pair[0])
@@ -239,7 +243,8 @@ def _find_gaps_after_leader_kills(run: RunFiles, updates: list[RecordedOperation
             leader = find_latest_election(run, kill.start_ns - 1)
             if leader is None or leader.node != kill.node:
                 continue
-            # A response that the leader had sent just before it was killed does not show that the store has recovered.
+            # The outage ends with the first write that is acknowledged after the kill. A response that the old leader
+            # sent just before it died may also arrive after the kill. That is no sign of recovery, so it is excluded.
             recovery_times_ns = [
                 update.last_event_ns
                 for update in acknowledged

@@ -22,7 +22,8 @@ from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.stats import Estimate, fisher_exact_p_value
 
 METRIC_KEYS = [metric.key for metric in METRICS]
-PRIMARY_METRIC = "p50"  # The median latency decides when a comparison has enough runs to stop.
+# A comparison keeps adding runs until its measurement of this metric, the median latency, is precise enough.
+PRIMARY_METRIC = "p50"
 MIN_PAIRS = 8  # With fewer pairs of runs than this, the measurements may agree by chance.
 # Timings on real clusters always vary by about 2.5 % between runs.
 # A smaller measured standard deviation (of the timings' logarithms) is luck, and is raised to this value.
@@ -65,7 +66,9 @@ class Comparison(msgspec.Struct, frozen=True):
     runs: list[RunResult]
     folder: str
     wall_seconds: float
-    rate: float = 0.0  # The operations per second during faults. 0 means a quarter of each build's measured throughput.
+    # The rate at which clients send operations during the faults, per second. If it is 0, each build's throughput is
+    # measured before the faults, and its clients then send at a quarter of that rate.
+    rate: float = 0.0
 
 
 class BuildRuns:
@@ -94,8 +97,8 @@ class PairedRuns(msgspec.Struct, frozen=True):
     a: str
     b: str
     runs: Sequence[tuple[str, RunMetrics]]  # Each run is tagged with its side, "a" or "b".
-    # Returns a run's failures that are not on the list of known failures.
-    # If this function is set, build B fails the comparison on any such failure, even if build A has it too.
+    # An optional function that returns those failures of a run that the user has not marked as known. If it is set, any
+    # such failure of build B fails the comparison, even if build A has the same failure.
     find_new_signatures: NewSignatureFinder | None = None
 
     def select_runs_of_side(self, side: str) -> list[RunMetrics]:
@@ -134,13 +137,14 @@ def _was_mostly_unavailable(run: RunMetrics) -> bool:
 
 
 def estimate_metric_ratios_between_builds(pairs: PairedRuns) -> dict[str, Ratio]:
-    """Estimates the ratio of build B to build A for each metric.
+    """Estimates the ratio of build B to build A for each metric, with a confidence interval.
 
-    Testing many metrics raises the chance of a false alarm, so the allowed error probability `ALPHA` is divided up.
-    Median latency gets a third, which makes it the most sensitive metric. The other metrics share one half.
+    Every interval has a small chance of missing the true ratio, and these chances add up. To keep their sum below
+    `ALPHA`, each interval gets only a share of it. Median latency gets a third of `ALPHA`, which gives it the narrowest
+    interval, and the other metrics share one half.
 
-    The last sixth is a reserve for stopping early. A comparison stops sooner if its runs happen to agree, and its
-    intervals are then slightly too narrow.
+    The last sixth is a safety margin. It is needed because a comparison stops sooner if its runs happen to agree, which
+    makes the intervals slightly too narrow.
     """
     usable_pairs = [pair for pair in pairs.complete_pairs if not any(map(_was_mostly_unavailable, pair))]
     is_real_cluster = any(run.record.cluster != "sim" for _, run in pairs.runs)
@@ -156,10 +160,11 @@ def estimate_metric_ratios_between_builds(pairs: PairedRuns) -> dict[str, Ratio]
 
 
 def is_comparison_decided(pairs: PairedRuns, limits: Mapping[str, float], target_difference: float) -> bool:
-    """Returns whether a comparison of two builds has enough runs to stop.
+    """Returns whether a comparison of two builds is precise enough that it needs no more runs.
 
-    The runs must be able to detect a latency difference of `target_difference`. Each of the user's limits must also be
-    clearly kept or clearly exceeded. Whether the builds actually differ does not matter.
+    That is the case if a latency difference of `target_difference` would have been detected, and if every metric that
+    the user has limited is clearly within or clearly beyond its limit. It does not matter whether a difference was
+    found.
     """
     if len(pairs.complete_pairs) < MIN_PAIRS:
         return False
@@ -186,7 +191,8 @@ def check_performance_limits(
         if not any(value > 0 for value in values_a | values_b):
             continue
         if {0} in (values_a, values_b):
-            # One build always measured zero, so no ratio exists. The limit is kept only if B is the better build.
+            # One build measured zero in every run, so there is no ratio to compare with the limit. Instead, B is within
+            # the limit if it is the better of the two builds, and exceeds the limit otherwise.
             is_b_better = (values_a == {0}) == metric.more_is_better
             statuses[metric.name] = LimitStatus.KEPT if is_b_better else LimitStatus.EXCEEDED
         else:
@@ -200,7 +206,8 @@ def check_performance_limits(
 def _check_ratio_against_limit(metric: ComparisonMetric, ratio: Ratio, limit: float) -> LimitStatus:
     if ratio.low is None or ratio.high is None:
         return LimitStatus.UNDECIDED
-    # Converts the confidence interval so that a value above 1 always means that build B is worse than build A.
+    # The ratio is B / A. For a metric such as latency, a ratio above 1 means that B is worse. For a metric such as
+    # throughput it means the opposite, so the interval is inverted before it is compared with the limit.
     best_case, worst_case = (1 / ratio.high, 1 / ratio.low) if metric.more_is_better else (ratio.low, ratio.high)
     if best_case > 1 + limit:
         return LimitStatus.EXCEEDED
@@ -223,7 +230,7 @@ def format_comparison_table(comparison: Comparison, *, brief: bool = False) -> l
 def format_min_detectable_difference(ratio: Ratio | None) -> str:
     if ratio is None or ratio.min_detectable is None:
         return ""
-    # After only two or three pairs of runs, the smallest detectable ratio can be too large to be worth printing.
+    # After only two or three pairs of runs, only a huge difference could be detected. Its exact size helps nobody.
     if ratio.min_detectable >= MAX_PRINTED_DETECTABLE_RATIO:
         return "over tenfold"
     return format_fraction_as_percent(ratio.min_detectable - 1)

@@ -34,7 +34,11 @@ class Ratio(Estimate, frozen=True):
 
 
 def estimate_geometric_mean(values: Sequence[float]) -> Estimate:
-    """Returns the geometric mean with its confidence interval. The mean is geometric because runs differ by factors."""
+    """Returns the geometric mean of the values, with its confidence interval.
+
+    The geometric mean suits timings because their noise is multiplicative: a run is 10 % slower, rather than 1 ms
+    slower.
+    """
     return _estimate_from_logarithms(_logs_of_positive_values(values), ALPHA)
 
 
@@ -57,8 +61,8 @@ def estimate_paired_ratio(
         return Ratio(estimate.value, pairs=count)
     # `stdtrit` is the quantile function of Student's t-distribution.
     standard_errors_needed = special.stdtrit(count - 1, 1 - alpha / 2) + special.stdtrit(count - 1, POWER)
-    # A small sample usually underestimates the standard deviation.
-    # This is corrected with the median of the chi-squared distribution.
+    # The standard deviation of a small sample is usually below the true one, which would overstate how small a
+    # difference the runs can detect. The chi-squared factor scales it up, so that it is as likely too high as too low.
     spread = max(min_spread, float(np.std(logarithms)) * math.sqrt(count / special.chdtri(count - 1, 0.5)))
     min_detectable = math.exp(min(standard_errors_needed * spread / math.sqrt(count), MAX_LOG_FACTOR))
     return Ratio(estimate.value, estimate.low, estimate.high, count, min_detectable)

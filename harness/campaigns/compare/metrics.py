@@ -75,9 +75,9 @@ def compute_run_performance_metrics(record: RunResult, plan: Plan) -> RunMetrics
 def _measure_speed(completed: pd.DataFrame, run_end_ns: float, folder: Path, plan: Plan) -> dict[str, float]:
     """Returns the throughput, the latencies and the resource use of the operations that got a response.
 
-    On real nodes, the two builds usually receive load alternately before the faults start. Only that period is then
-    measured: first latency, then throughput. Otherwise the whole run is measured, as in the simulator, where the
-    machine adds no noise.
+    On real nodes, a run usually starts with a fault-free period in which the two builds take turns to receive load, so
+    that noise from the machine affects both alike. Only that period is measured: its first part gives the latencies,
+    and the rest gives the throughput. A run without such a period, such as a simulated one, is measured as a whole.
     """
     start_ns, end_ns = (WARM_UP_NS, float(plan.baseline_ns)) if plan.side else (0.0, run_end_ns)
     measured = completed[completed["start"].between(start_ns, end_ns)]
@@ -94,8 +94,9 @@ def _measure_speed(completed: pd.DataFrame, run_end_ns: float, folder: Path, pla
     ok = measured[(measured["type"] == "ok") & (measured["start"] <= latency_phase_end_ns)]
     latencies_ms = (ok["latency"].astype("float64") / MILLISECOND).groupby(ok["f"].isin(READS))
     for percent in (50, 90, 99):
-        # The metric is the geometric mean of the reads' quantile and the updates' quantile.
-        # Their latencies can differ a lot, so one quantile over all operations could fall anywhere between the two.
+        # Reads and updates can have very different latencies. If reads take 1 ms and updates 10 ms, the median of all
+        # operations could be anything from 1 to 10 ms, depending on the exact mix. So the quantile is computed
+        # separately for reads and for updates, and the metric is the geometric mean of the two.
         metrics[f"p{percent}"] = float(np.exp(np.log(latencies_ms.quantile(percent / 100)).mean()))
     median_by_is_read = latencies_ms.median()
     metrics["reads"] = median_by_is_read.get(True, math.nan)
@@ -107,8 +108,8 @@ def _measure_speed(completed: pd.DataFrame, run_end_ns: float, folder: Path, pla
 def _busy_time_ns(operations: pd.DataFrame) -> float:
     """Returns the time during which at least one of the operations was in progress, or NaN if that time is zero.
 
-    The two builds receive load in alternating time slots. The result covers this build's slots, plus any time by which
-    its last operations overran them.
+    Throughput is computed from this time, and not from the elapsed time. That is because two builds under comparison
+    take turns to receive load, so each is idle for about half of the elapsed time.
     """
     spans = operations[["start", "end"]].astype("float64").sort_values("start")
     latest_end = spans["end"].cummax()

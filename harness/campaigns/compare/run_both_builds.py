@@ -62,8 +62,8 @@ MIN_OPERATIONS_PER_TURN = 4
 class ComparisonSpec(msgspec.Struct, frozen=True):
     """The settings of a comparison of build B with build A."""
 
-    # The settings of each run. If `plan.rate` is 0, each build is loaded with a quarter of its measured throughput.
-    # If `plan.seconds` is 0, a duration that suits the store is chosen.
+    # The settings of each run. Two of them are chosen automatically if they are 0. `plan.rate` becomes a quarter of the
+    # throughput that the build reaches before the faults start, and `plan.seconds` a duration that suits the store.
     plan: Plan
     a: str
     b: str
@@ -139,16 +139,16 @@ def _write_comparison_files(comparison: Comparison, folder: Path) -> None:
 
 
 def prepare_comparison_plan(spec: ComparisonSpec, progress: ProgressReporter) -> Plan:
-    """Validates both builds, and returns the run settings with the duration filled in.
+    """Checks that both builds can be run, and returns the settings for their runs.
 
-    Raises the same errors as `compare_builds`.
+    If the user gave no duration, one is chosen that suits the store. Raises the same errors as `compare_builds`.
     """
     plan = replace(spec.plan, seconds=spec.plan.seconds or MAX_COMPARISON_BASELINE_SECONDS + FAULT_PHASE_SECONDS)
     if not spec.seeds:
         raise UsageError("a comparison needs at least one seed")
     for build in (spec.a, spec.b):
         validate_plan(replace(plan, build=build))
-        # Computing the digest raises an error if the build does not exist.
+        # The result is not needed. The call only checks that the build exists, and raises an error otherwise.
         compute_store_digest(plan.system, build, plan.cluster, progress.print_message, plan.options)
         if plan.cluster == "sim" and differs_from_loaded_revision(build):
             require_compatible_revision(build)
@@ -162,10 +162,11 @@ def prepare_comparison_plan(spec: ComparisonSpec, progress: ProgressReporter) ->
 
 
 def should_alternate_load_between_builds(plan: Plan) -> bool:
-    """Returns whether the two builds receive load in alternating time slots at the start of their runs.
+    """Returns whether the two builds should take turns to receive load, at the start of their simultaneous runs.
 
-    Alternating cancels out noise from the machine. The simulator has no such noise, and `--faults chaos` leaves no
-    fault-free period for it.
+    With short turns, other activity on the machine slows both builds alike. The simulator does not need this, because
+    the machine cannot affect simulated time. With `--faults chaos` it is impossible, because turns need a fault-free
+    period.
     """
     return plan.cluster != "sim" and CHAOS not in plan.faults
 
@@ -173,7 +174,8 @@ def should_alternate_load_between_builds(plan: Plan) -> bool:
 def choose_load_time_slice_ms(pairs: PairedRuns) -> int:
     """Chooses how many milliseconds each build receives load before it is the other build's turn.
 
-    The result is the shortest turn that fits several operations, so that few operations extend into the next turn.
+    Short turns are best at spreading the machine's noise evenly over both builds. But an operation that outlasts its
+    turn disturbs the other build. So the result is the shortest turn that is several times the median latency so far.
     """
     latency_ms = pd.Series([run.metrics["p50"] for _, run in pairs.runs], dtype=float).median()
     for turn_ms in COMPARISON_TURNS_MS:
@@ -191,8 +193,8 @@ def _run_both_builds(plan: Plan, spec: ComparisonSpec, runner: PlanRunner) -> li
     pool = LocalProcessPool(job_runner=partial(run_job, runner=runner))
     for index, (side, build) in enumerate(zip(COMPARISON_SIDES, (spec.a, spec.b), strict=True)):
         side_plan = _make_plan_for_side(replace(plan, build=build), side)
-        # A campaign simulates each failure several more times in order to group similar failures.
-        # `is_rerun=True` turns that off, because a comparison does not group failures.
+        # Normally, a job simulates a failing seed several more times, which helps campaigns to group similar failures.
+        # A comparison does not group failures, so `is_rerun=True` is set to skip that work.
         pool.submit_job(Job(index, 0, side_plan, (plan.seed,), is_rerun=True))
     records: dict[int, RunResult] = {}
     while pool.count_active_jobs():
@@ -200,7 +202,7 @@ def _run_both_builds(plan: Plan, spec: ComparisonSpec, runner: PlanRunner) -> li
             records |= {result.cell: result.record for result in pool.poll_results()}
         except KeyboardInterrupt:
             pool.interrupt_jobs()
-    # Each run creates one of these files to tell the other run that its cluster is ready.
+    # Each run has created a file to tell the other run that its cluster is ready. These files are no longer needed.
     for ready_file in Path(plan.out, plan.name).glob(f".?-{plan.seed}"):
         ready_file.unlink()
     return [records.get(index) or make_interrupted_result(plan) for index in range(len(COMPARISON_SIDES))]

@@ -205,8 +205,8 @@ def _describe_limit_statuses(statuses: Mapping[str, LimitStatus], limits: Mappin
     if undecided := [name for name, status in statuses.items() if status == LimitStatus.UNDECIDED]:
         yield f"more seeds are needed to decide the limit of {join_with_and(undecided)}"
     unmeasured = [metric.key for metric in METRICS if metric.key in limits and metric.name not in statuses]
-    # A limit on a metric that no run measured is reported.
-    # The exception is a blanket limit on all metrics, as long as some of them were measured.
+    # A limit cannot be checked if no run has measured its metric, so the user is told. This is skipped if the user gave
+    # one limit for all metrics and some were measured, because the user did not ask for the missing ones by name.
     if unmeasured and (not statuses or len(limits) < len(METRICS)):
         yield f"no run has a figure for the limit of {join_with_and(unmeasured)}"
 

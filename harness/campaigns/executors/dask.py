@@ -83,7 +83,10 @@ class DaskPool(WorkerPool):
         return sum(worker["nthreads"] for worker in self._fetch_worker_info())
 
     def lacks_cluster(self, cluster: str) -> bool:
-        """Returns whether no worker can run this type of cluster yet, and prints a message the first time."""
+        """Returns True if jobs for this type of cluster must wait, because none of the connected workers supports it.
+
+        The user is told about this once for each type of cluster.
+        """
         is_missing = not any(cluster in worker["resources"] for worker in self._fetch_worker_info())
         if is_missing and cluster not in self._clusters_reported_missing:
             self._clusters_reported_missing.add(cluster)
@@ -143,9 +146,9 @@ class DaskPool(WorkerPool):
         return result
 
     def _add_run_to_search_memory(self, plan: Plan, run_folder: Path) -> None:
-        """Adds the faults that a remote run has tried to the local search history, which guides later runs.
+        """Records on this machine which faults a remote run has tried, so that later runs prefer other faults.
 
-        If that fails, the run's result still counts.
+        A failure to record them only prints a message, and does not affect the run's result.
         """
         try:
             search_history_file.add_remote_run_to_search_history(plan, run_folder)
@@ -163,7 +166,7 @@ class DaskPool(WorkerPool):
 
     def interrupt_jobs(self) -> None:
         self._interrupted = True
-        # Cancelling fails if the scheduler is already gone.
+        # If the Dask scheduler has already shut down, there is nothing left to cancel, so the error is ignored.
         with contextlib.suppress(OSError, RuntimeError):
             self._client.cancel(list(self._jobs_by_future))
 

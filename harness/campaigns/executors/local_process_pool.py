@@ -47,7 +47,7 @@ class WorkerPool(Protocol):
     """Runs jobs in the background."""
 
     def lacks_cluster(self, _cluster: str) -> bool:
-        """Returns whether no worker can run this type of cluster at the moment."""
+        """Returns True if jobs for this type of cluster must wait, because none of the current workers supports it."""
         return False
 
     def has_capacity_for(self, job: Job, /) -> bool:
@@ -79,7 +79,8 @@ class _JobProcess(msgspec.Struct):
     reserved_cores: float
     started_at: float
     timeout_seconds: float
-    # This is set only if the job has the machine to itself, so that its CPU use can be measured.
+    # The CPU time that the whole machine had used when the job started. If no other job runs, the increase of that time
+    # shows how much CPU this job needs. For a job that shares the machine, this is None.
     machine_cpu_seconds_at_start: float | None
     interrupted: bool = False
 
@@ -105,7 +106,8 @@ class LocalProcessPool(WorkerPool):
         return reserved_cores + self._estimate_cores_needed(job) <= self._cores + OVERCOMMIT_CORES
 
     def submit_job(self, job: Job) -> None:
-        # A forked process needs no imports, and forking is safe because this process has no threads.
+        # Forking is faster than starting a new interpreter, which would have to import everything again. It is safe
+        # here, because this process has only one thread.
         context = get_context("fork")
         read_end, write_end = context.Pipe(duplex=False)
         process = context.Process(target=_run_job_in_child, args=(job, self._job_runner, write_end, os.getpid()))
@@ -184,7 +186,10 @@ class LocalProcessPool(WorkerPool):
 
 
 def compute_job_timeout_seconds(job: Job, configured_seconds: float) -> float:
-    """Returns the campaign's configured timeout, or, if that is 0, a generous timeout based on the job's length."""
+    """Returns the number of seconds after which a job is killed.
+
+    This is `configured_seconds`, unless that is 0. The default is ten times the job's planned duration, plus a margin.
+    """
     return configured_seconds or 10 * job.plan.seconds * len(job.seeds) + JOB_TIMEOUT_MARGIN_SECONDS
 
 

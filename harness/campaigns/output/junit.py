@@ -87,7 +87,8 @@ def _make_test_case_for_whole_cell(report: CampaignReport, cell_index: int) -> E
     outcome = tally.decide_outcome(cell, known_signatures)
     new_counts = [(name, count) for name, count in tally.violations.most_common() if name not in known_signatures]
     known_counts = [(name, count) for name, count in tally.violations.most_common() if name in known_signatures]
-    # The first line becomes the message, so the lines that decided the outcome come before the known failures.
+    # The first line is used as the test case's short message. So new violations and errors, which make the test case
+    # fail, are listed before known failures, which do not.
     counts = [*new_counts, *tally.no_result_reasons.most_common(), *known_counts]
     lines = [f"{format_count(count, 'run')}: {description}" for description, count in counts]
     for bucket in report.results.buckets.values():
@@ -122,5 +123,9 @@ def _add_outcome_element(case: ET.Element, outcome: Outcome, lines: Sequence[str
 
 
 def _sanitize_for_xml(text: str) -> str:
-    """Escapes control characters, some of which XML allows, and replaces the characters that XML cannot contain."""
+    """Makes text from a node's output safe to put into XML.
+
+    Control characters become visible escapes, even the ones that XML allows. Any other character that XML forbids
+    becomes the Unicode replacement character.
+    """
     return INVALID_XML_CHARACTERS.sub("\N{REPLACEMENT CHARACTER}", escape_controls(text))

@@ -57,7 +57,10 @@ def find_example_pages(report: CampaignReport, group: GroupSummary) -> dict[str,
 
 
 def format_campaign_headline(report: CampaignReport, groups: Sequence[GroupSummary]) -> str:
-    """Returns one or two sentences with the numbers of failed comparisons, and of new, returned and known failures."""
+    """Summarizes a campaign in one or two sentences.
+
+    They say how many comparisons of builds failed, and how many failures are new, known, or back after a supposed fix.
+    """
     sentences = []
     if report.failed_comparisons:
         sentences.append(f"{format_count(len(report.failed_comparisons), 'comparison')} failed.")
