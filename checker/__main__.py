@@ -153,7 +153,8 @@ def _follow_and_check(args: argparse.Namespace, init: Any, model_options: dict[s
     options = FollowOptions(path, model, args.workload, args.idle, args.parent, args.allow_torn_tail)
     verdict = follow_file(options, budget)
     if args.parent is not None:
-        # Splitbrain itself wrote this history, so the model was not guessed and needs no second check.
+        # `--parent` means that a Splitbrain run writes this file and has named its model.
+        # So nothing was guessed, and checking the finished file a second time could not change the verdict.
         return verdict
     return recheck_whole_file(path, verdict, model, args.workload, budget)
 

@@ -21,10 +21,10 @@ import msgspec
 _Number = TypeVar("_Number", int, float)
 _Item = TypeVar("_Item")
 
-# The stride is the number of search steps between two readings of the clock.
-# Reading the clock costs about a third of a microsecond.
-# A step costs anything from a tenth of a microsecond to seconds (in a user-defined model).
-# So the stride adapts, to keep the time between two readings within a minimum and a maximum interval.
+# A search must read the clock to notice its deadline, but a reading costs about a third of a microsecond.
+# So the clock is read only once per several search steps, and that number of steps is called the stride.
+# No fixed stride fits, since a step takes from a tenth of a microsecond to seconds (in a user-defined model).
+# The stride therefore grows or shrinks, to keep the time between two readings within the limits below.
 _INITIAL_STRIDE = 16
 _MAX_STRIDE = 1024
 _MIN_CHECK_INTERVAL_SECONDS = 0.005
@@ -273,7 +273,10 @@ class KernelPacer:
         self._last_return_time = meter.elapsed_seconds()
 
     def spend(self, steps: int, held_bytes: int) -> None:
-        """Charges the budget for the last call of compiled code, and adapts `steps`. Raises `OutOfBudgetError`."""
+        """Charges the budget for a call of compiled code that has just returned, and chooses the length of the next.
+
+        `self.steps` shrinks if the call took too long, and doubles if it was quick. Raises `OutOfBudgetError`.
+        """
         now = self._meter.elapsed_seconds()
         duration = now - self._last_return_time
         self._last_return_time = now

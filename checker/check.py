@@ -166,7 +166,7 @@ class _InterpretationSearch:
         self._meter = meter
         self._workers = workers
         self._progress = progress
-        # Caches the verdicts of `_check_relaxed_interpretation`. The key is the id() of its argument.
+        # Caches the verdicts of `_check_relaxed_interpretation`, by the id() of the interpretation that it checked.
         self._relaxed_attempts: dict[int, _InterpretationVerdict] = {}
 
     def find_best_attempt(self, interpretations: Sequence[Interpretation]) -> _InterpretationVerdict:
@@ -197,10 +197,12 @@ class _InterpretationSearch:
         return self._pick_most_plausible_attempt(attempts)
 
     def _check_until_valid(self, interpretations: Sequence[Interpretation]) -> list[_InterpretationVerdict]:
-        """Tries the possible meanings of the history's results, until one of them makes the history valid.
+        """Checks the history under one possible meaning of its results after another, until one makes it valid.
 
-        A wrong meaning usually fails at once. So each meaning first gets a small share of the budget. The undecided
-        ones then share the rest.
+        For example, the result of an add may mean the counter's old value or its new value.
+
+        The first round gives each meaning only a small share of the budget, because a wrong meaning usually shows a
+        violation at once. In a second round, the meanings that are still undecided share the rest of the budget.
         """
         attempts: dict[int, _InterpretationVerdict] = {}
         undecided = list(range(len(interpretations)))
@@ -235,7 +237,9 @@ class _InterpretationSearch:
             attempt.explain(self._meter)
         furthest = max(attempts, key=_InterpretationVerdict.violation_position)
         if furthest.interpretation.is_fallback:
-            # Prefer a verdict that blames one of the same operations. It may come earlier and be simpler to explain.
+            # The latest violation was found under a lenient, unusual reading of the results (a fallback).
+            # Prefer an interpretation that blames an operation of that same violation.
+            # It points to the same problem, but its violation may come earlier and be simpler to explain.
             for attempt in attempts:
                 if furthest.has_in_core(attempt.verdict.first_impossible):
                     return attempt
@@ -263,12 +267,14 @@ class _InterpretationSearch:
         )
 
     def _check_relaxed_interpretation(self, relaxed: Interpretation) -> _InterpretationVerdict:
-        """Checks the history while ignoring its ambiguous parts: the results of updates, or the version numbers.
+        """Checks the history without its ambiguous parts, which are the results of updates or the version numbers.
 
-        The verdict is cached, because several interpretations of the history may need this same check.
+        A violation that shows even without those parts is a violation whatever they mean. Several interpretations of
+        the history may need this same check, so its verdict is cached.
         """
         if id(relaxed) not in self._relaxed_attempts:
-            # Ignoring results allows more orders, which can make the search slow. So it gets only part of the budget.
+            # Without the results, fewer orders of the operations can be ruled out, so this search can be slow.
+            # It gets only part of the budget, so that enough is left for the real check.
             self._relaxed_attempts[id(relaxed)] = self._check_interpretation(
                 relaxed, self._make_budget_share(_RELAXED_SHARES)
             )
@@ -280,7 +286,8 @@ class _InterpretationSearch:
         _mark_keys_interrupted(key_checks)
         verdict = _merge_key_verdicts(history, model, key_checks)
         verdict.seconds = round(self._meter.elapsed_seconds(), 6)
-        # A violation is not final here: another meaning of the results may still make the history valid.
+        # If `meter` covers only a share of the budget, this was one of several checks with different assumptions.
+        # The history might be valid under another meaning of its results, so a violation found here is not reported.
         if meter is not self._meter:
             return Verdict(verdict=UNKNOWN, reason="interrupted", model=model.name, operations=verdict.operations)
         with contextlib.suppress(KeyboardInterrupt):
@@ -290,9 +297,10 @@ class _InterpretationSearch:
 
 
 def _normalize_keys_and_functions(history: History, model: Model) -> tuple[History, History]:
-    """Returns the history after each of two steps: splitting keys from values, and adopting the model's function names.
+    """Rewrites a history into the form that the model expects, and returns the result of both steps.
 
-    The first step is skipped for a user-defined model, which expects values as they were recorded.
+    The first step splits values of the form [key, value] into a key and a value. It is skipped for a user-defined
+    model, which expects values as they were recorded. The second step renames the functions to the model's names.
     """
     keyed = history
     if is_builtin_model(model):
@@ -336,7 +344,8 @@ def _collect_warnings(keyed: History, normalized: History, attempt: _Interpretat
     interpretation = attempt.interpretation
     history = interpretation.history
     if interpretation.relaxed and isinstance(interpretation.model, ResultCheckingModel):
-        # For the warnings, a call that returned false counts as failed. This copy of the history marks it so.
+        # An operation can be recorded as "ok" with the result false, such as a cas that did not apply.
+        # The warnings must count it as failed, so they use the `relaxed` copy of the history, which marks it as failed.
         history = interpretation.relaxed.history
     warnings += collect_history_warnings(history, attempt.model)
 
@@ -349,9 +358,10 @@ def _collect_warnings(keyed: History, normalized: History, attempt: _Interpretat
 
 
 def _report_merged_keys(history: History, model: Model, meter: BudgetMeter, verdict: Verdict) -> None:
-    """Warns the user if all keys had to be checked together, because some operation has no key.
+    """Warns the user if all keys were checked as one object, because an operation such as "clear" has no key.
 
-    Raises `ModelError` if the history is invalid only because its keys were checked together.
+    If the history is then invalid although each key alone is valid, the model may simply have been written for a single
+    key. In that case this raises `ModelError`, which asks the user to define `partition`.
     """
     keyless_function = find_keyless_operation_name(history, model)
     if not keyless_function:
@@ -381,8 +391,8 @@ def _check_whole_history(history: History, model: Model, meter: BudgetMeter) -> 
     if verdict.verdict != VALID:
         verdict.reason = verdict.reason or verdict.explanation
     if verdict.verdict == INVALID:
-        # `rule` names what was violated. It is the first forbidden anomaly, such as Elle's "G1c".
-        # If the verdict lists no anomalies, as for the bank workload, `rule` is the model's name.
+        # `rule` tells the user what was violated. For transactions it is the first forbidden anomaly, such as "G1c".
+        # Some models, such as the bank, do not classify anomalies. For them `rule` is the name of the model.
         verdict.rule = next((kind for kind, row in verdict.anomalies.items() if row["forbidden"]), model.name)
         verdict.warnings = [*verdict.warnings, *collect_type_mismatch_warnings(history)]
     return verdict

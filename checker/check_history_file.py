@@ -116,12 +116,12 @@ def check_file(
 def add_ignored_input_from_original_file(
     verdict: Verdict, original: History, budget: Budget, init: Any, options: Mapping[str, Any] | None
 ) -> None:
-    """Adds to `verdict` what was lost when the history was converted from its original file format.
+    """Adds the ignored parts of a user's original file to a verdict that was reached on a converted copy of it.
 
-    The verdict then also lists the ignored parts of `original`. Raises `ModelError` if the verdict depends on a guess
-    about what the results in `original` mean.
+    The conversion drops some input, so the check of the copy could not list that input as ignored. Raises `ModelError`
+    if the verdict depends on a guess about what the results in `original` mean.
     """
-    # Line numbers in the converted copy would not match the user's original file.
+    # Drop the line numbers: they refer to the converted copy, and would mislead a user who opens the original file.
     ignored_in_copy = [msgspec.structs.replace(ignored, line=None) for ignored in verdict.ignored]
     verdict.ignored = [*ignored_in_copy, *original.ignored]
     reject_if_counter_results_are_ambiguous(
@@ -130,8 +130,9 @@ def add_ignored_input_from_original_file(
 
 
 def _remaining_budget(read_meter: BudgetMeter) -> Budget:
-    """Returns the budget that is left after reading. Only whole seconds are deducted, so that messages show round
-    numbers.
+    """Returns the budget that is left for the check after the history file has been read.
+
+    The reading time is rounded down to whole seconds, so that a message about the limit says "9 s", not "9.73 s".
     """
     budget = read_meter.budget
     if budget.seconds is None:
@@ -189,9 +190,10 @@ def resolve_model(name: str, init: Any = None, options: Mapping[str, Any] | None
 
 
 def _require_same_verdict_by_time(history: History, model: Model, meter: BudgetMeter, verdict: Verdict) -> None:
-    """Checks the history again, sorted by its timestamps, and raises `HistoryError` if the verdict flips.
+    """Raises `HistoryError` if sorting the events by timestamp, instead of keeping the file's order, flips the verdict.
 
-    This applies only if the events have no index numbers, so that their true order is in doubt.
+    The user must then say which order is the true one. Events with index numbers are not checked again, because those
+    numbers settle their order.
     """
     if not timestamp_order.can_order_by_time(history.columns):
         return
@@ -283,7 +285,8 @@ def write_witness_file(path: str | Path, orders: Mapping[Hashable, Sequence[Op]]
                 for position, op in enumerate(operations, 1):
                     file.write(msgspec.json.encode({"place": position, **op.as_dict()}, enc_hook=str) + b"\n")
     except OSError as error:
-        # An error from write() has no file name, so callers would blame the history file.
+        # An error from write() carries no file name, and callers report such an error as one in the history file.
+        # So raise it again with the name of the output file.
         raise OSError(error.errno, error.strerror, str(path)) from error
 
 

@@ -103,7 +103,8 @@ def iter_fast_linearizability_checks(problem: Problem, meter: BudgetMeter, *, wi
     If `witness` is true, a `Valid` outcome includes its linearization.
     """
     yield from _iter_data_type_algorithms(problem, meter)
-    # A set is checked element by element. That gives very many tiny searches, so the costly setup below is skipped.
+    # Each element of a set is checked as a separate object, so a set causes very many tiny searches.
+    # Preparing the faster searches below would cost more than it saves, so try a plain breadth-first search first.
     if isinstance(problem.model, ElementSet) and len(problem.input_operations) <= _MAX_OPS_FOR_DIRECT_SWEEP:
         yield "sweep", lambda: Sweep(problem, meter, 1 << 8).decide()
     search = _prepare_search(problem, meter, witness=witness)
@@ -142,7 +143,7 @@ def iter_exhaustive_linearizability_searches(
         yield "relaxed sweep", lambda: search.run_sweep(meter, 1 << 11, relaxed=True)
     else:
         # Breadth-first search goes first: it stops at a violation, whereas depth-first search keeps backtracking.
-        # With one stale read in 100,000 cas operations by 20 clients, breadth-first took 0.2 s and depth-first 1.4 s.
+        # For example, a violation in 100,000 cas operations by 20 clients took 0.2 s breadth-first, 1.4 s depth-first.
         yield "sweep", lambda: search.run_sweep(meter, 1 << 12)
     yield "depth first", lambda: search.run_depth_first(meter, node_limit, oldest_first=True, patience=1 << 17)
     yield "depth first", lambda: search.run_depth_first(meter, node_limit, patience=1 << 17)

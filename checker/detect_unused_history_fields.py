@@ -31,7 +31,8 @@ def count_unused_fields(tally: IgnoredTally, op: Op, model: Model, count: int = 
     `count` is the number of operations that have the same fields as `op`.
     """
     for name in set(_optional_fields(op)) - get_declared_fields(model):
-        if name == "value":  # This is the `value` of a fail or info event, so it is reported as an ignored result.
+        # An extra field named "value" is what a fail or info completion returned, so report it as an ignored result.
+        if name == "value":
             tally.add(IgnoredKind.RESULT, "failed or indeterminate operations", op.line, count)
         else:
             tally.add(IgnoredKind.FIELD, name, op.line, count)
@@ -41,7 +42,8 @@ def _optional_fields(op: Op) -> Iterator[str]:
     yield from op.fields or ()
     yield from op.result_fields or ()
     if op.workload:
-        # Only Splitbrain's own runs set `workload`. They always record the fields below, so no warning is needed.
+        # An operation with a `workload` comes from a Splitbrain run, which always records the fields below.
+        # Reporting them as ignored would only add noise to every run.
         return
     if op.type == OK and op.error is not None:
         yield "error"

@@ -73,7 +73,7 @@ class FollowOptions(NamedTuple):
     parent_pid: int | None = None
     allow_torn_tail: bool = False
     # True if the values are [key, value] pairs, as in Jepsen's independent-key tests.
-    # The check starts with False. It restarts with True if it finds a violation and the values look like such pairs.
+    # A check first assumes plain values. If it finds a violation and the values look like pairs, it restarts with True.
     keyed: bool = False
 
 
@@ -154,12 +154,13 @@ class _LineFeeder:
         self._workloads: set[str] = set()
         self._warnings: list[str] = []
         self._result_fields = ResultFields()
-        # The next four attributes are used only until the model is known.
+        # The next four attributes collect the events and other clues from which the model is guessed, if it must be.
         self._buffered_events: list[tuple[int, dict[str, Any]]] = []
         self._open_arguments: dict[str, Any] = {}  # Maps each process to the argument of its open operation.
         self._functions: set[str] = set()
         self._candidate_models: list[str] = []  # The names of the models that support every function seen so far.
-        # Splitbrain's own histories have a known layout, so lines of other workloads can be skipped without parsing.
+        # With `parent_pid`, a Splitbrain run writes the file, so it is known exactly how a line spells its workload.
+        # A search for these bytes then skips the lines of other workloads, which is faster than parsing them.
         self._encoded_workload: bytes | None = None
         if options.parent_pid is not None and options.workload is not None:
             self._encoded_workload = json.dumps(options.workload, ensure_ascii=False).encode()
@@ -192,14 +193,18 @@ class _LineFeeder:
         return self._start_checker(make_model(model_name))
 
     def _guess_model(self, event: dict[str, Any]) -> str | None:
-        """Takes a newly buffered event into account. Returns the name of the model, or None if it is too early."""
+        """Tries to guess the model from the events so far, of which `event` is the newest.
+
+        Returns the name of the model, or None if more events are needed.
+        """
         if event.get("type") == INVOKE and isinstance(event.get("f"), str) and event["f"] not in self._functions:
             self._functions.add(event["f"])
             previous_candidates = self._candidate_models
             self._candidate_models = find_models_supporting_functions(self._functions)
             fits_no_model = not self._candidate_models and not self._functions <= Versioned.functions
             if len(previous_candidates) == 1 and fits_no_model:
-                # Checking with this model will produce an error that names the unsupported function.
+                # Only one model fitted until now, and the new function rules it out too.
+                # Choose it anyway, so that the user gets its error message, which names the unsupported function.
                 return previous_candidates[0]
         has_enough_events = self._track_result(event) or len(self._buffered_events) == _MAX_SAMPLE_EVENTS
         candidates = self._candidate_models
@@ -208,10 +213,11 @@ class _LineFeeder:
         return None
 
     def _track_result(self, event: dict[str, Any]) -> bool:
-        """Returns True if the event is a successful completion whose value is more than a copy of the argument.
+        """Checks whether this event shows what the operations return, which is needed to guess the model.
 
-        For that comparison, the argument of each invocation is remembered. The model is guessed only after the first
-        such result, because two models may have the same functions and differ in their results.
+        Two models may have the same functions and differ only in their results, so the guess waits for a real result.
+        That is an "ok" completion whose value is more than a copy of the invocation's argument. To compare the two,
+        this method also remembers the argument of each invocation.
         """
         process = str(get_event_process(event))
         value = event.get("value")

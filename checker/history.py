@@ -402,7 +402,7 @@ class History:
 
         An example is an operation with a fractional timestamp.
         """
-        # Accessing `columns` builds them, and also collects the operations that they cannot represent exactly.
+        # This access is here for its side effect: building `columns` also fills `_inexact_ops`.
         assert self.columns is not None
         return self._inexact_ops
 
@@ -602,8 +602,9 @@ def _encode_operation(op: Op, builder: ColumnsBuilder) -> tuple[tuple[int, ...],
     row = (
         process,
         builder.intern_function(op.f),
-        # Convert a tuple key back to a list, because the value table keeps the first form of each value that it sees.
-        # If it kept the tuple, a later value [1, 2] that equals this key would be read back as (1, 2).
+        # `op.key` holds a list key such as [1, 2] as the tuple (1, 2). Store it in the value table as the list again.
+        # The table treats both forms as one value, and keeps the form that it saw first.
+        # So if it got the tuple, a later argument or result [1, 2] would also be read back as a tuple.
         intern(thaw(op.key)),
         intern(op.value),
         intern(op.result),
@@ -656,10 +657,11 @@ def rename_columns_clashing_with_event_fields(extra: Mapping[str, Any]) -> dict[
 
 
 def split_completion_value(kind: str, argument: Any, returned: Any) -> tuple[Any, dict[str, Any] | None]:
-    """Decides whether the `value` of a completion event is the operation's result, or only an extra field.
+    """Converts the `value` of a completion event to the pair (`Op.result`, `Op.result_fields`).
 
-    It is the result if the completion's type `kind` is "ok", or if it lists Kafka-style messages. Otherwise it is kept
-    as an extra field, unless it only repeats the argument. Returns `Op.result` and `Op.result_fields`.
+    If the completion's type `kind` is "ok", the value is the result. A "fail" or "info" completion normally has no
+    result, so its value is kept as an extra field, or dropped if it only repeats the argument. The exception is a list
+    of Kafka-style messages. These were observed whatever the outcome, so they always count as the result.
     """
     if kind == OK or has_kafka_style_messages(returned):
         return returned, None

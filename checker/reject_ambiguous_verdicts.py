@@ -168,7 +168,8 @@ def reject_if_other_model_changes_verdict(
     for name in _list_competing_models(history, verdict):
         try:
             other = make_model(name, init, **(options or {}))
-        except ModelError:  # The initial value or an option rules this model out.
+        # This model does not accept the given initial value or options, so the user cannot have meant it.
+        except ModelError:
             continue
         if _has_opposite_verdict(history, other, meter, verdict):
             raise ModelError(
@@ -181,10 +182,11 @@ def reject_if_other_model_changes_verdict(
 def reject_if_counter_results_are_ambiguous(
     history: History, verdict: Verdict, meter: BudgetMeter, init: Any = None, options: Mapping[str, Any] | None = None
 ) -> None:
-    """Raises `ModelError` if a counter's history is valid only because the results of its adds were ignored.
+    """Raises `ModelError` if a valid counter history would be invalid under another plausible meaning of its results.
 
-    Suppose that add(1) returned 1. The checker normally ignores this result, because Jepsen copies the argument into
-    each completion. But if the history has a separate field for results, the 1 may be the counter's new value.
+    Suppose that add(1) returned 1. Jepsen copies the argument into each completion, so the checker normally takes the 1
+    for such a copy and ignores it. But if the history has a separate field for results, the 1 may be the counter's new
+    value. If that meaning makes the history invalid, the user must choose.
     """
     if verdict.verdict != VALID or verdict.model != "counter" or not history.has_separate_results:
         return
@@ -201,7 +203,9 @@ def _list_competing_models(history: History, verdict: Verdict) -> Sequence[str]:
     if verdict.verdict == INVALID:
         return list_alternative_models(verdict.model, history)
     stricter = _STRICTER_MODELS.get(verdict.model, ())
-    # The stricter lock model identifies the holder by process ID. That fails after a timeout, which changes the ID.
+    # A valid history is compared with stricter models, such as a lock that only its holder may release.
+    # That model identifies the holder by process ID, but a client gets a new ID after an indeterminate operation.
+    # It could then report a false violation, so histories with indeterminate operations are not compared.
     if verdict.verdict == UNKNOWN or not stricter or any(op.type == INFO for op in history):
         return ()
     return stricter
@@ -240,11 +244,10 @@ def _split_name_into_words(name: str) -> Iterator[str]:
 def _may_identify_objects(history: History, name: str, verdict: Verdict) -> bool:
     """Checks whether an ignored field, such as "account", could be the real key of the operations.
 
-    Splitting a valid history by an arbitrary field nearly always makes it invalid. So for a valid history, the field's
-    name must look like the name of a key.
-
-    Splitting an invalid history rarely makes it valid by accident. So there it is enough that the field's values
-    repeat.
+    The caller then splits the history by this field, to see whether the verdict flips. How much a flip means depends on
+    the verdict. A valid history nearly always becomes invalid when it is split by an arbitrary field, so the field
+    qualifies only if its name sounds like a key. An invalid history rarely becomes valid by accident, so there the
+    field also qualifies if some operations share a value of it.
     """
     words = set(_split_name_into_words(name))
     has_key_like_name = not words.isdisjoint(_OBJECT_WORDS)
@@ -277,7 +280,7 @@ def _find_ops_with_failure_status(history: History, name: str) -> list[Op]:
 
 
 def _is_bad_status(content: Any) -> bool:
-    # Status 404 is not an error here, because it reports that the key is missing.
+    # HTTP status 404 does not count as a failure: it is the normal answer to a read of a key that does not exist.
     is_http_error = isinstance(content, int) and 400 <= content < 600 and content != 404
     return content is False or is_http_error or is_failure_word(content)
 

@@ -49,7 +49,7 @@ class SelectedOperations(Sequence[Op]):
 
     @property
     def returned(self) -> Integers:
-        """The position of each selected operation's return. Unlike `columns.returned`, this copies no other column."""
+        """The position of each selected operation's return. Going through `columns` would copy every column."""
         if self._rows is None:
             return self.history_columns.returned
         return self.history_columns.returned[self._rows]

@@ -60,7 +60,8 @@ class _StreamedObject:
         self.open_ops: dict[int, Op] = {}  # by the position of the invocation
         self.stored_ops: list[Op] | None = []  # the completed operations, or None once they have been evicted
         self.stored_bytes = 0
-        self.offline_reason: str | None = None  # set once the object is no longer checked online
+        # Why this object can no longer be checked event by event, or None as long as it can.
+        self.offline_reason: str | None = None
         self.impossible_op: Op | None = None
         # For the violation report: the values that the object could have had while `impossible_op` was running.
         self.possible_states: list[str] = []
@@ -73,7 +74,8 @@ class _StreamedObject:
         else:
             self._sweep = OnlineSweep(model, meter, _MAX_FRONTIER_SIZE)
         self._next_recheck_at = 0
-        # True if later events can make an invalid prefix valid, so that only the complete history can be checked.
+        # True if a violation can be reported only at the end of the history, because later events may clear it up.
+        # For example, a Kafka message that looks lost may still be polled.
         self._must_wait_for_end = model.waits
 
     @property
@@ -141,8 +143,9 @@ class _StreamedObject:
             self.stop_online_check(describe_exception(error))
 
     def _recheck_if_due(self) -> None:
-        """From time to time, runs the offline checker on this key's operations so far, with a small budget.
+        """Looks for an early violation on a key that can no longer be checked event by event.
 
+        Whenever the key's history has grown enough, this runs the ordinary `check` on it, with a small budget.
         Operations that are still running count as indeterminate.
         """
         if self.stored_ops is None or len(self.stored_ops) < self._next_recheck_at:
@@ -231,7 +234,7 @@ class Checker:
             return self.verdict
         position = self._pairer.position
         completed = self._pairer.add_event(event, line)
-        # `add_event` skips nemesis events without advancing its position. Count them as ignored input.
+        # If the position did not advance, `add_event` skipped the event as one of the nemesis. Report it as ignored.
         if self._pairer.position == position:
             self._ignored.add(IgnoredKind.EVENT, NEMESIS_EVENTS, line)
             return None
@@ -273,7 +276,8 @@ class Checker:
             verdict = _check_remaining_objects(self.model, self.budget, list(self._objects.values()))
         time_warnings = self._timestamps.warnings
         verdict.warnings = [*time_warnings, *(warning for warning in verdict.warnings if warning not in time_warnings)]
-        # `check` lists the unused fields too, but only those of the objects that it was given.
+        # Merge the ignored input that was collected from all events with that which `check` listed, without duplicates.
+        # The first takes precedence, because `check` may have been given only some of the keys.
         from_events = ignored.sorted_records()
         listed = {(record.kind, record.name) for record in from_events}
         from_check = [record for record in verdict.ignored if (record.kind, record.name) not in listed]
@@ -310,11 +314,12 @@ class Checker:
         self.operations += 1
 
     def _evict_stored_ops(self) -> None:
-        """Discards the stored operations of some keys if they exceed the memory limit.
+        """Frees memory by discarding the stored operations of some keys, if the total exceeds the limit.
 
-        Keys that are checked incrementally go first, because they need their operations only to explain a violation.
-        Among them, the largest go first. Extra memory is freed, so that the next operation does not trigger another
-        sort.
+        Keys that are checked event by event are chosen first, largest first. They lose only the detail in the
+        explanation of a violation, whereas the other keys need their operations to get a verdict at all.
+
+        The total is brought well below the limit, so that this work is not repeated for the very next operation.
         """
         if self._max_stored_bytes is None or self._stored_bytes <= self._max_stored_bytes:
             return
@@ -379,7 +384,7 @@ def _check_remaining_objects(model: Model, budget: Budget, objects: Sequence[_St
     if stored_histories:
         verdict = check(History(chain.from_iterable(stored_histories)), model, budget)
         if needs_whole_history(type(model)):
-            # This model checks all keys together, so its verdict already covers the whole history.
+            # A model such as the bank checks all keys together, so there are no per-key verdicts to merge in.
             return verdict
         rows |= {row["key"]: row for row in verdict.per_key}
     if verdict.verdict != INVALID:

@@ -36,10 +36,10 @@ class TimestampMonitor:
 
 
 def collect_backwards_timestamp_warnings(columns: Columns) -> list[str]:
-    """Returns a warning about the first timestamp that goes backwards, or an empty list if none does.
+    """Returns a list with one warning about the first timestamp that goes backwards, or an empty list if none does.
 
-    `info` completions have no position in the order of events, so their timestamps are ignored. The line of a
-    completion is not stored, so the warning refers to the line of its invocation.
+    The timestamps of `info` completions are ignored, because `columns` does not record where those events occurred. It
+    does not record the line number of any completion either, so the warning names the line of the invocation.
     """
     # These arrays have one entry per event: first all invocations, then all completions.
     completed_rows = np.flatnonzero(columns.returned < NEVER)

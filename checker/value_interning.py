@@ -157,8 +157,8 @@ class ValueTable:
         # The next two sequences are indexed by code. They hold the stored value and the form in which it is stored.
         self._stored: list[Any] = [None]
         self._storage_forms = bytearray(1)
-        # The IDs (codes) of the two-element lists whose elements have no IDs of their own yet.
-        # Transactions contain very many such lists, so their elements get IDs only when `element_codes` needs them.
+        # The codes of the two-element lists whose elements have not been interned yet.
+        # Transactions contain very many such lists, so that work is put off until `element_codes` needs it.
         self._pending_nested: list[int] = []
         self._nested_elements: dict[int, tuple[int, int]] = {}
         self._cached_element_codes: tuple[Integers, Integers] | None = None
@@ -235,7 +235,8 @@ class ValueTable:
         """
         if self._cached_element_codes is not None and len(self._cached_element_codes[0]) == len(self):
             return self._cached_element_codes
-        while self._pending_nested:  # Interning an element can add further lists.
+        # An element may itself be a two-element list, so interning it can add to `_pending_nested` again.
+        while self._pending_nested:
             pending = self._pending_nested
             self._pending_nested = []
             for code in pending:

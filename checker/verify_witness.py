@@ -19,7 +19,7 @@ def find_linearization_error(model: Model, operations: Sequence[Op], order: Sequ
     observed the state. Each operation must be legal in the state that the previous ones leave, and must not come after
     an operation that was invoked after it returned.
     """
-    # Operations are identified by the positions of their invocations.
+    # No two operations are invoked at the same position, so `op.invoked` serves as an operation's ID.
     included = {op.invoked for op in order}
     if len(included) < len(order):
         return "an operation appears twice"

@@ -66,7 +66,8 @@ def _build_levels(
     occurrences: Counter[Hashable] = Counter()
     for read in sorted(reads, key=lambda index: (len(reads[index]), problem.invoked[index])):
         content = reads[read]
-        # The elements that this read has and the previous read lacks. Elements in one set may be inserted in any order.
+        # `additions` gets the elements that this read has and the previous read lacks, as a sequence of groups.
+        # The groups must have been inserted in this order, but within a group any order is possible.
         additions: list[set[Hashable]] = []
         if is_set:
             if len(set(content)) < len(content):
@@ -104,7 +105,7 @@ def _linearize_levels(problem: Problem, levels: list[list[int]]) -> Valid | Inva
     """
     invoked, returned = problem.invoked, problem.returned
     order: list[int] = []
-    # The index of the most recently invoked operation in the groups that were processed so far.
+    # Of all operations in the earlier groups, the one that was invoked last.
     last_invoked: int | None = None
     for level in levels:
         level.sort(key=invoked.__getitem__)

@@ -128,12 +128,13 @@ def _find_first_read_out_of_bounds(problem: Problem, initial: int) -> int | None
 
 
 def _check_counter_with_equal_adds(problem: Problem, amount: int, add_by_old_sum: Mapping[int, int]) -> Valid | Invalid:
-    """Checks a counter whose nonzero adds all have the same amount.
+    """Checks the linearizability of a counter whose nonzero adds all have the same amount, such as +1.
 
-    Adds take effect as late as possible. When one is needed, the running add that returns first is chosen.
+    Such adds are interchangeable, so no search is needed. Each add is linearized as late as possible. When the counter
+    has to advance, the running add that returns first is used, because the others can wait longer.
 
-    `add_by_old_sum` lists the adds with a known result. It maps a value of the counter to the only add that can apply
-    to that value.
+    `add_by_old_sum` covers the adds whose result reveals the counter's value before them. It maps that value to the
+    add, which is then the only one that may be applied to this value.
     """
     total = problem.model.init
     order: list[int] = []
@@ -176,9 +177,10 @@ def _check_counter_with_equal_adds(problem: Problem, amount: int, add_by_old_sum
 
 
 class _CounterSweep:
-    """Searches a counter's history event by event, and keeps at most `width` partial linearizations (configurations).
+    """Checks the linearizability of a counter with a breadth-first search over the events of its history.
 
-    Once the frontier has been truncated, the sweep can only prove the history valid.
+    After each event, the search keeps at most `width` ways to linearize the operations so far. If it has to drop some,
+    it may drop the only one that works. From then on it can still prove the history valid, but not invalid.
     """
 
     def __init__(self, problem: Problem, initial: int, meter: BudgetMeter, width: int) -> None:
@@ -196,8 +198,8 @@ class _CounterSweep:
         for _, _, index in problem.events:
             if problem.returned[index] == NEVER:
                 self._info_adds.setdefault(problem.operations[index].value, []).append(index)
-        # The distinct amounts of the indeterminate adds.
-        # Each search state has one usage count per amount, in this order.
+        # The distinct amounts of the indeterminate adds, such as [1, 5].
+        # A search state records how many of these adds it has linearized in a tuple `used`, which has the same order.
         self._info_amounts = list(self._info_adds)
         # Maps each amount to the number of indeterminate adds of that amount that were invoked so far.
         self._available = dict.fromkeys(self._info_amounts, 0)
@@ -251,9 +253,10 @@ class _CounterSweep:
         self._frontier = frontier
 
     def _finish_return(self, index: int, reached: _Frontier) -> None:
-        """Closes the operation `index` after its return, and continues the search from the states in `reached`.
+        """Finishes the return event of the operation `index`, which is no longer open from here on.
 
-        Redundant search states are dropped.
+        `reached` holds the search states in which that operation has taken effect. The search continues from these,
+        except for those that another one makes redundant.
         """
         bit = self._bits.pop(index)
         self._open_reads.pop(index, None)
@@ -266,7 +269,7 @@ class _CounterSweep:
             other_reads = reads_by_adds.setdefault((adds & ~bit, used), [])
             open_reads = reads & ~bit
             if len(reached) > 1 and any(open_reads & ~other == 0 for other in other_reads):
-                # Skip this search state. Another one has applied the same adds, and has satisfied all of its reads too.
+                # This search state is redundant: another one has linearized the same adds and at least the same reads.
                 continue
             other_reads.append(open_reads)
             frontier[total, adds & ~bit, open_reads, used] = trail
@@ -302,7 +305,8 @@ class _CounterSweep:
             if not wanted_sums:
                 continue
             if self._is_monotonic:
-                # This counter only grows, so the read with the smallest result must take effect next.
+                # The counter only grows, so passing the smallest result of a waiting read makes that read impossible.
+                # So that result must be the next sum to reach.
                 wanted_sums = {min(wanted_sums)}
             pools = self._group_available_adds_by_amount(adds | target_bit, used)
             for wanted_sum in wanted_sums:
@@ -340,9 +344,10 @@ class _CounterSweep:
         return (total, adds, reads, used), trail
 
     def _group_available_adds_by_amount(self, excluded_bits: int, used: tuple[int, ...]) -> list[_AddPool]:
-        """Groups the adds that could be linearized next by their amount, largest amount first.
+        """Returns the adds that the search may linearize next, in one pool per amount, with the largest amount first.
 
-        These are the open adds that are not in the mask `excluded_bits`, and the indeterminate adds not yet used.
+        An add is available if it is running and its bit is not in `excluded_bits`, or if it is indeterminate, has been
+        invoked, and is not linearized yet.
         """
         pools = []
         for amount in {**self._open_adds, **self._info_adds}:
@@ -363,7 +368,8 @@ class _AddPool(NamedTuple):
     amount: int
     indices: list[int]  # The completed adds in the order of their returns, followed by the info adds.
     completed_count: int
-    # The index in `used` that counts the indeterminate adds of this amount, or -1 if there are none.
+    # A search state counts its linearized indeterminate adds in a tuple with one entry per amount.
+    # This is the index of this pool's amount in that tuple, or -1 if no indeterminate add has this amount.
     info_group: int
 
 
@@ -423,7 +429,8 @@ def _iter_add_subsets_with_sum(
 
     `grows` means that no amount is negative. Raises `OutOfBudgetError`.
     """
-    # `reachable_sums[i]` holds the sums that the adds in `pools[i:]` can form.
+    # `reachable_sums[i]` describes the sums that can be formed from the adds in `pools[i:]`.
+    # It lets the recursion below give up early on a choice whose remainder cannot be made up.
     reachable_sums = [_ReachableSums()]
     for pool in reversed(pools):
         reachable_sums.append(reachable_sums[-1].with_pool(pool))

@@ -57,10 +57,10 @@ class OnlineListChecker:
         self._model = model
         self.chain: list[Hashable] = list(model.init)
         self._appends: dict[Hashable, _InvokedAppend] = {}
-        # Of the appends that some read has seen, the event index at which the last one was invoked.
+        # The latest event index at which any append was invoked whose element is in `chain`, the longest list read.
         self._latest_chain_invocation = -1
         self._longest_read = len(model.init)
-        # A queue of acknowledged appends, oldest first. An append is added if no read has seen its element yet.
+        # The appends that were acknowledged before any read had returned their element, in the order of their returns.
         self._unread_appends: deque[_InvokedAppend] = deque()
         # These two lists describe acknowledged appends that some read has seen: list position and return position.
         # Both lists are sorted, so a binary search can tell whether a read missed an acknowledged append.
@@ -83,8 +83,9 @@ class OnlineListChecker:
         self._appends[element] = _InvokedAppend(position)
 
     def complete(self, op: Op) -> Op | None:
-        """Records that an operation ended. Returns the read that this makes impossible, or None.
+        """Records the completion of an operation. Returns a read that is now proved wrong, or None if there is none.
 
+        That read is either `op` itself, or an earlier read that returned the element of an append that has now failed.
         Raises `CannotCheckOnlineError`.
         """
         raise_if_not_checkable_online(self._model, op)
@@ -124,8 +125,8 @@ class OnlineListChecker:
             if not self._extend_chain(element, op):
                 return False
 
-        # If no read has seen an append, it must come last. So it cannot have returned before this read began.
-        # Nor can it have returned before an append began whose element some read has seen.
+        # An append that no read has seen must take effect after this read, and after all appends that were seen.
+        # That is impossible if the unseen append returned before one of those operations began.
         unread = self._unread_appends
         while unread and unread[0].chain_length:
             unread.popleft()
@@ -160,9 +161,11 @@ class OnlineListChecker:
         return True
 
     def _discard_old_returns(self) -> None:
-        """Frees memory by forgetting old appends, which returned before the oldest running operation began.
+        """Frees memory by forgetting the return positions of old appends, which are kept to detect stale reads.
 
-        The newest of them is kept. A read that contains its element also contains the elements of the older ones.
+        Every running or future read must contain all appends that returned before the oldest running operation began.
+        Remembering the newest of these is enough, because a read that contains its element contains the earlier ones
+        too.
         """
         oldest_invocation = next(iter(self._open_ops), None)
         if oldest_invocation is None:

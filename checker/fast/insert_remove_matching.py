@@ -116,10 +116,11 @@ def match_removals_with_insertions(problem: Problem, model: ElementContainer) ->
 
 
 def _check_duplicate_take(problem: Problem, model: ElementContainer, takes: list[int]) -> Invalid | GaveUp:
-    """Decides whether it is a violation that the same value was removed twice from a queue or stack.
+    """Returns the outcome for a history in which the same value was removed twice from a queue or stack.
 
-    It is, unless the value was also inserted more than once. The whole history is scanned for a second insertion,
-    because the caller may not have reached that operation yet.
+    If the value was inserted at most once, the outcome is Invalid. If it was inserted several times, both removals may
+    be correct, and this algorithm gives up. The insertions are counted here over the whole history, because the caller
+    may not have reached the second one yet.
     """
     value = freeze(problem.operations[takes[0]].result)
     indexed_ops = problem.iter_with_budget(enumerate(problem.operations))
@@ -132,10 +133,11 @@ def _check_duplicate_take(problem: Problem, model: ElementContainer, takes: list
 def assign_elements_to_indeterminate_removals(
     problem: Problem, matching: Matching, deadlines: dict[int, int]
 ) -> Matching:
-    """Decides which element each indeterminate dequeue or pop removed.
+    """Chooses an element for each timed-out (indeterminate) dequeue or pop to have removed.
 
-    The element with the earliest deadline goes to the removal that was invoked first, and so on. `deadlines` maps the
-    index of an insertion to the position by which its element must be gone.
+    Some elements must have left the container although no completed removal returned them. `deadlines` maps the index
+    of each such insertion to the position by which its element must be gone. The element with the earliest deadline
+    goes to the indeterminate removal that was invoked first, and so on.
     """
     needing_take = [element for element in matching.elements if element.put in deadlines]
     needing_take.sort(key=lambda element: deadlines[element.put])

@@ -37,9 +37,10 @@ class _CriticalSection(msgspec.Struct):
 
     @property
     def zone_key(self) -> tuple[int, bool]:
-        """Returns the key for sorting critical sections by time. If any order of them is legal, the sorted order is.
+        """Returns a sort key that puts the lock's critical sections into the order in which they can have happened.
 
-        `unique_value_registers.py` has the proof.
+        If any order of the sections respects real time, the sorted order does, so no other order needs to be tried.
+        `unique_value_registers.py` sorts by the same key, and has the proof.
         """
         return min(self.earliest_return, self.latest_invocation), self.earliest_return < self.latest_invocation
 

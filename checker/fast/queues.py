@@ -74,7 +74,8 @@ def check_fifo_queue_history(problem: Problem) -> Outcome:
         return outcome
     if not matching.empty_takes:
         # More elements vanished from the queue than the indeterminate dequeues could have removed in time.
-        # No evidence is reported, because the operations in `outcome` do not prove the violation on their own.
+        # The verdict lists no operations as evidence.
+        # Those in `outcome` conflict only under one choice of what the indeterminate dequeues removed.
         return Invalid()
     return GaveUp("indeterminate dequeues may have removed the missing elements")
 
@@ -86,7 +87,8 @@ def _find_dequeue_deadlines(problem: Problem, matching: Matching) -> dict[int, i
     holds if a dequeue found the queue empty after a was enqueued. The result maps the index of each such enqueue to its
     deadline.
     """
-    # Each constraint (start, end) says that an element that was enqueued before `start` must be gone by `end`.
+    # A pair (start, end) means that every element enqueued before `start` must have left the queue by `end`.
+    # Each dequeue gives such a pair: by its return, all elements ahead of the one that it took are gone.
     constraints = [(element.put_start, element.take_end) for element in matching.elements if element.take is not None]
     constraints += [(problem.invoked[take], problem.returned[take]) for take in matching.empty_takes]
     constraints.sort()
@@ -106,7 +108,8 @@ def _linearize_queue_operations(problem: Problem, matching: Matching) -> Valid |
     empty_take_gaps = find_times_for_empty_removals(problem, matching)
     if isinstance(empty_take_gaps, Invalid):
         return empty_take_gaps
-    # The moments at which the queue is empty split the elements into independent segments.
+    # No element stays in the queue across a moment at which the queue is empty.
+    # So these moments divide the elements into segments, and each segment can be ordered on its own.
     gaps = sorted(set(empty_take_gaps.values()))
     segments: list[list[Element]] = [[] for _ in range(len(gaps) + 1)]
     for element in matching.elements:

@@ -149,7 +149,7 @@ def _build_witness(matching: Matching, stack_ops: list[_StackOp], empty_take_gap
         points.append((point, len(points), take))
     for element in matching.elements:
         if element.put_end >= element.take_start:
-            # This element's push overlaps its pop, so it must have a pop.
+            # The condition above is false for an element that is never popped, so `take` is set.
             assert element.take is not None
             point = 2 * max(element.put_start, element.take_start)
             points.append((point, len(points), element.put))
@@ -219,7 +219,7 @@ def _find_lifo_counterexample(elements: list[Element]) -> tuple[Element, ...]:
 
 
 def _find_bottom_element(component: list[Element]) -> Element | None:
-    """Returns an element that can be at the bottom: one that is pushed before all others and popped after them."""
+    """Returns an element that can have been pushed before all others and popped after them, or None if none can."""
     start = component[0].put_end
     end = max(element.take_start for element in component)
     return next((element for element in component if element.put_start < start and element.take_end > end), None)
@@ -251,7 +251,7 @@ class _RemainingElements:
         self._positions = sorted({*span_starts, *span_ends})
         self.gap_count = len(self._positions)
         gap_at = {position: gap for gap, position in enumerate(self._positions)}
-        # The last entry is a sentinel.
+        # One extra entry, later than all real ones, stops the loop in `find_components` after the last element.
         self._start_gaps = [gap_at[position] for position in span_starts] + [self.gap_count]
         self._end_gaps = [gap_at[position] for position in span_ends]
         count_changes = [0] * (self.gap_count + 1)
@@ -266,7 +266,10 @@ class _RemainingElements:
         self._open_pushes = self._find_open_pushes()
 
     def _find_open_pushes(self) -> list[list[int]]:
-        """Returns, for each element, the pushes that are in progress when its push returns, including its own."""
+        """Returns, for each element, the elements whose pushes are still running when its own push returns.
+
+        Each list includes the element itself. Elements are given by their index (rank).
+        """
         events = [(element.put_start, False, rank) for rank, element in enumerate(self._elements)]
         events += [(element.put_end, True, rank) for rank, element in enumerate(self._elements)]
         open_ranks: dict[int, None] = {}
@@ -280,9 +283,10 @@ class _RemainingElements:
         return open_pushes
 
     def find_components(self, first_rank: int, end_gap: int) -> list[_Component]:
-        """Splits the remaining elements into independent groups, wherever the stack may be empty.
+        """Splits the elements that are not ordered yet into groups that can be ordered independently of each other.
 
-        This covers only the elements from index `first_rank` on, and only the time before `end_gap`.
+        A group ends at the first moment at which no element is certainly on the stack. Only the elements from index
+        `first_rank` on are split, and only up to the moment `end_gap`.
         """
         components = []
         while self._start_gaps[first_rank] < end_gap:
@@ -323,7 +327,10 @@ class _RemainingElements:
         return None
 
     def remove_bottom(self, bottom: int, component: _Component) -> list[_Component]:
-        """Removes the bottom element from a group, and returns the independent groups that the rest forms."""
+        """Removes the element that was chosen as the bottom of the stack from its group, and regroups the others.
+
+        Without that element, the stack may be empty at more moments. So the rest may fall into several groups.
+        """
         first_rank, end_gap = component
         previous_rank, next_rank = self._previous[bottom], self._next[bottom]
         self._previous[next_rank] = previous_rank
@@ -385,13 +392,14 @@ class _SpanCountTree:
         while ancestor > 1:
             ancestor >>= 1
             ancestor_offset += offsets[ancestor]
-        # Move right through the segment tree, to the first subtree that contains a count of zero.
+        # The goal is the next moment at which no element is certainly on the stack, that is, a leaf with the count 0.
+        # First move right through the segment tree, to the first subtree whose minimum is 0.
         while minima[node] + ancestor_offset:
             while node & 1:  # The next subtree after a right child is the right sibling of one of its ancestors.
                 node >>= 1
                 ancestor_offset -= offsets[node]
             node += 1
-        # Descend to the leftmost zero.
+        # Then descend to the leftmost leaf of that subtree whose count is 0.
         while node < self._leaf_count:
             ancestor_offset += offsets[node]
             node *= 2

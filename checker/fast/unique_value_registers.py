@@ -57,7 +57,7 @@ class Blocks(NamedTuple):
     """
 
     # These columns are indexed by value.
-    is_required: Column  # 1 if some read or cas observed the value.
+    is_required: Column  # 1 if some read returned the value or some cas expected it, and 0 otherwise.
     producer: Column  # The operation that produces the value, or `_INITIAL_PRODUCER`.
     consumer: Column  # The cas that replaces the value.
     first_reader: Column  # The reader of the value that returned first.
@@ -65,7 +65,7 @@ class Blocks(NamedTuple):
     block: Column
     # The value's depth in its cas chain. For write(1), cas(1, 2), value 1 has depth 0 and value 2 has depth 1.
     link: Column
-    # The next columns have one entry per block (a write and all that depends on it). Block 0 is the initial value's.
+    # The remaining columns have one entry per block. Block 0 holds the operations that build on the initial value.
     earliest_return: Column
     latest_invocation: Column
     earliest_return_op: Column
@@ -136,7 +136,7 @@ def follow_cas_chains(arrays: ProblemArrays, blocks: Blocks, initial_value: int,
             blocks.block[value] = block
             blocks.link[value] = link
             consumer = blocks.consumer[value]
-            # All reads of a value must take effect before the cas that overwrites the value.
+            # Visit the reads of this value and then the cas that overwrites it, since they take effect in that order.
             for first, last in ((blocks.first_reader[value], blocks.last_reader[value]), (consumer, consumer)):
                 if first == NONE:
                     continue
@@ -157,7 +157,8 @@ def follow_cas_chains(arrays: ProblemArrays, blocks: Blocks, initial_value: int,
         blocks.latest_invocation[block] = latest_invocation
         blocks.earliest_return_op[block] = earliest_return_op
         blocks.latest_invocation_op[block] = latest_invocation_op
-    # If an observed value traces back to no write, it comes from a cycle such as cas(1, 2) and cas(2, 1).
+    # The loop above reached every value that stems from a write or from the initial value.
+    # Any other observed value is impossible, as when only cas(1, 2) produces 2 and only cas(2, 1) produces 1.
     for index in range(len(produces)):
         if arrays.requires[index] != NONE and blocks.block[arrays.requires[index]] == NONE:
             evidence[0] = index
@@ -174,11 +175,12 @@ def check_register_with_unique_values(arrays: ProblemArrays, *, witness: bool = 
     blocks = group_operations_by_cas_chain(arrays)
     if not isinstance(blocks, Blocks):
         return blocks
-    # Sort the blocks (a write with its reads and cas operations) by min(earliest return, latest invocation).
-    # On a tie, a block whose operations all overlap (a "backward zone" in Gibbons & Korach) goes first.
-    # If any order of the blocks respects real time, this sorted order does too.
-    # The reason is that two blocks can be sorted the wrong way round only if each must precede the other.
-    # So it is enough to check that no operation returned before an operation of an earlier block was invoked.
+    # A block (a write with its reads and cas operations) is contiguous in a linearization, so only order the blocks.
+    # Sort them by the smaller of two positions: their earliest return and their latest invocation.
+    # On a tie, a block whose operations all overlap in time goes first (Gibbons & Korach call it a "backward zone").
+    # If this puts block A before B although real time requires B first, then real time also requires A first.
+    # So if the sorted order of the blocks violates real time, every order does, and only this one needs checking.
+    # It violates real time if an operation returned before an operation of an earlier block was invoked.
     zone_starts = np.minimum(blocks.earliest_return, blocks.latest_invocation)
     is_forward_zone = blocks.earliest_return < blocks.latest_invocation
     order = np.argsort(2 * zone_starts + is_forward_zone, kind="stable")
@@ -221,7 +223,7 @@ def group_operations_by_cas_chain(arrays: ProblemArrays) -> Blocks | Refuted | G
 
 
 def _build_refutation(evidence: Int64Array) -> Refuted:
-    """Builds a refutation from operation indices, leaving out duplicates and NONE."""
+    """Returns the result "not linearizable", with the distinct operation indices in `evidence`. NONE is skipped."""
     return Refuted(tuple(dict.fromkeys(index for index in evidence.tolist() if index >= 0)))
 
 
@@ -251,7 +253,8 @@ def _insert_noops(arrays: ProblemArrays, order: Int64Array, noops: Int64Array) -
     comes after x. No-ops at the same index are sorted by invocation, and a later no-op never gets an earlier index.
     """
     by_return = np.argsort(arrays.returned[order], kind="stable")
-    # The first k operations to return all lie within `order[: prefix_lengths[k]]`, and within no shorter prefix.
+    # `order[: prefix_lengths[k]]` is the shortest prefix of `order` that holds the first k operations to return.
+    # So a no-op that was invoked after exactly k returns belongs directly after that prefix.
     prefix_lengths = np.concatenate([[0], np.maximum.accumulate(by_return + 1)])
     earlier_return_counts = np.searchsorted(arrays.returned[order][by_return], arrays.invoked[noops])
     indices = np.concatenate([order, noops])

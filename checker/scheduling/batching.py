@@ -24,9 +24,10 @@ _OPS_PER_BATCH = 1 << 13
 
 
 def check_in_batches(model: Model, checks: Sequence[KeyCheck], meter: BudgetMeter) -> Iterator[list[KeyCheck]]:
-    """Marks the small objects that a batched search proves valid, and yields them batch by batch.
+    """Checks many small objects together in one search, which is much faster than one search per object.
 
-    All other objects are left unchanged.
+    Each object that is proved valid gets that result in its `KeyCheck`, and these are yielded batch by batch. All other
+    objects are left unchanged, for the caller to check one by one.
     """
     if type(model).assignment is Model.assignment:
         return

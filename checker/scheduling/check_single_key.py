@@ -140,10 +140,11 @@ def _run_key_algorithms(model: Model, operations: Sequence[Op], meter: BudgetMet
 
 
 def describe_most_concurrent_window(operations: Sequence[Op], position: int) -> str:
-    """Describes the period with the most concurrent operations, to explain why a search was too expensive.
+    """Describes the busiest period of a history, to tell the user why the linearizability search was too expensive.
 
-    The periods (windows) are separated by the moments at which no operation is open. Only the set of possible states
-    carries over from one window to the next, so the cost of a search is the sum of its costs in each window.
+    The history is cut into periods (windows) at the moments when no operation is running. The search orders each window
+    on its own, and carries over only the set of possible states. So its cost is the sum over the windows, and the
+    window with the most concurrent operations is the likely cause.
 
     Only windows that start no later than `position` are considered. `operations` must be in invocation order. Returns
     "" if there is no such window.
@@ -153,7 +154,7 @@ def describe_most_concurrent_window(operations: Sequence[Op], position: int) -> 
         invoked = operations.columns.invoked
     else:
         invoked = np.array([op.invoked for op in operations], np.int64)
-    # Indeterminate operations are left out. They never end, so they would merge all later periods into one.
+    # A period ends when no operation is running. An indeterminate operation runs forever, so it is left out here.
     is_completed = returned != NEVER
     starts, ends = invoked[is_completed], returned[is_completed]
     latest_earlier_end = np.concatenate([[-1], np.maximum.accumulate(ends)])[:-1]

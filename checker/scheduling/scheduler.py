@@ -75,9 +75,8 @@ class KeyScheduler:
             return
         self._check_each_object_once(self._undecided_checks(), hard=True)
         if len(self._checks) > 1 and self._worker_count > 1:
-            # Each worker had only a share of the memory.
-            # So retry the keys that ran out of it, with the whole memory budget.
-            # Without this retry, adding workers could leave more keys undecided.
+            # Each worker gets only a share of the memory budget, so a key may have run out just for that reason.
+            # Retry such keys in this process with the whole memory budget, so that using workers costs no verdicts.
             retries = [check for check in self._undecided_checks() if check.result.out_of_memory]
             self._check_in_process(retries, self._divide_budget(len(retries)), hard=True, until_seconds=math.inf)
 

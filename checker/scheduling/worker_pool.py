@@ -246,7 +246,9 @@ def _run_worker(connection: Connection, inherited_connections: Sequence[Connecti
         signal.signal(signal_number, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, _STOP_SIGNALS)
     _die_with_parent(setup.parent_pid)
-    # A worker that kept the parent's end of a pipe open would never see the end of file when the parent exits.
+    # A forked worker inherits the parent's ends of the pipes, and must close them.
+    # A pipe reports end of file only once all copies of its other end are closed.
+    # With these copies open, a worker would never see the end of file when the parent exits.
     for inherited in inherited_connections:
         inherited.close()
     os.environ["OPENBLAS_NUM_THREADS"] = "1"  # OpenBLAS threads are not needed in a worker, and take 32 MB per core.

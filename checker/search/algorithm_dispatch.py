@@ -122,7 +122,8 @@ class ObjectSearch:
             )
 
             result = CompiledSweep(self.arrays, self._table, meter, limit, width=width, relaxed=relaxed).decide()
-            # The compiled sweep does not record a linearization, so a witness needs a second run in plain Python.
+            # The compiled search finds out that a linearization exists, but does not record it.
+            # If the caller wants the linearization itself (a witness), repeat the search in plain Python, which does.
             if not (self._witness and isinstance(result, OrderFound)):
                 return self._to_outcome(result)
         return Sweep(self._plain_problem, meter, limit, width=width, relaxed=relaxed).decide()

@@ -78,7 +78,7 @@ def find_linearizable_registers(
                 objects_passed = search_meter.progress[0] // positions_per_object
             searched_objects = np.unique(object_of_op)
             is_valid[searched_objects[searched_objects < objects_passed]] = True
-            # Resume the search after the object at which it got stuck. That object stays undecided.
+            # The search found no way past one object. Leave it undecided, and search again from the next one.
             is_remaining = object_of_op > objects_passed
         batch = batch.select(np.flatnonzero(is_remaining), batch.returned)
         restarts += 1
@@ -86,9 +86,10 @@ def find_linearizable_registers(
 
 
 def _build_batch(model: Model, objects: Sequence[SelectedOperations]) -> tuple[ProblemArrays, int] | None:
-    """Joins the objects into one history, and returns it with the number of event positions per object.
+    """Joins the histories of several registers, one after another in time, into the history of a single register.
 
-    Returns None if `Model.assignment` cannot put all operations into assignment form.
+    Returns that history and the number of event positions that each register takes up in it. Returns None unless
+    `Model.assignment` describes every operation as a plain read, write or cas.
     """
     columns, object_of_row = concatenate_object_columns(objects)
     arrays = encode_register_history_as_arrays(model, columns)
@@ -103,7 +104,7 @@ def _build_batch(model: Model, objects: Sequence[SelectedOperations]) -> tuple[P
     produces = np.where(arrays.produces == NONE, NONE, state_offsets + arrays.produces)
     requires = np.concatenate([np.full(len(objects), NONE), requires])
     produces = np.concatenate([all_objects * arrays.state_count + arrays.initial_state, produces])
-    # The joined history starts in a state that none of the objects uses.
+    # Start in a dummy state that belongs to no object, since each object begins by writing its own initial value.
     initial_state, state_count = renumber_states(requires, produces, len(objects) * arrays.state_count)
 
     # The first two positions of each object are the invocation and the return of its initial write.

@@ -35,39 +35,46 @@ from .numba_helpers import (
 # The compiled functions return one of these status codes.
 CONTINUE = 0  # An inner function completed its work. The entry point never returns this status.
 FINISHED = 1  # All requested events were processed.
-IMPOSSIBLE = 2  # The returning operation cannot be linearized. The search stays as it was before that return.
+# An operation returned but cannot be linearized. The search states from before that return are left unchanged.
+IMPOSSIBLE = 2
 MISSING_TRANSITION = 3  # The caller must ask the model for the next state after (MISSING_STATE, MISSING_CLASS).
 PAUSED = 4  # The sweep paused so that the caller can check the budget.
 OUT_OF_SLOTS = 5  # More than SLOT_COUNT operations are open.
 OUT_OF_ROWS = 6  # The array of search states is full.
-OUT_OF_GROUPS = 7  # The `moves` array has no free column for a new group of interchangeable indeterminate operations.
+# A new kind of indeterminate operation, such as the first timed-out write(7), found no free column in `moves`.
+OUT_OF_GROUPS = 7
 COUNTER_OVERFLOW = 8  # A search state would use more than MAX_COUNTER interchangeable indeterminate operations.
 
 # Row indices of the array `SweepInput.by_class`, which has one column per class of interchangeable operations.
 OPEN_UPDATES = 0  # The bit mask of the running updates of one kind, such as all running write(3).
-# The column of `moves` that stands for the indeterminate operations of one kind, or NONE if there are none.
+# The column of `SweepMemory.moves` that tracks this class's indeterminate operations, or NONE if it has none.
 GROUP_MOVE = 1
 BY_CLASS_ROWS = 2
 
 # Column indices of the array `SweepMemory.rows`, in which each row is one search state (configuration).
 STATE = 0
 DONE = 1  # The bit mask of the open operations that are linearized.
-# The bit mask of the running writes that may already have been overwritten, unseen, by a concurrent write.
+# The bit mask of the running writes that can still be inserted into the past, just before another write.
+# That other write then overwrites them at once, so the insertion changes nothing that any operation has seen.
 HIDEABLE = 2
-UNOBSERVED = 3  # In a queued path: 1 if nothing has observed the effect of the last operation yet.
+UNOBSERVED = 3  # 1 if a partial linearization in the queue ends with an update whose effect no operation has seen yet.
 NEXT = 4  # The index of the next row in a linked list of rows.
-USED = 5  # From this column on, a row counts the indeterminate operations that its search state has linearized.
-# To save memory, two columns get a second meaning while redundant search states are being removed.
+# The columns from here on count how many indeterminate operations of each kind the search state has linearized.
+USED = 5
+# To save memory, two columns double as scratch space while the search states after a return are thinned out.
+# One then marks the redundant states. The other holds the total of linearized indeterminate operations.
 _IS_DOMINATED = UNOBSERVED
 _TOTAL_USED = NEXT
 
-# Row indices of the array `SweepMemory.moves`, which has one column per candidate for the next operation.
-CLASS = 0  # The number that the operation shares with all interchangeable ones, or NONE if the column is unused.
+# Row indices of the array `SweepMemory.moves`, which describes the operations that could be linearized next.
+# It has one column per open operation, followed by one per group of interchangeable indeterminate operations.
+CLASS = 0  # The operation's class number (all write(3) share one, for example), or NONE if the column is unused.
 RETURN = 1  # The position of an open operation's return.
-# The bit mask of the updates that must be linearized before this one: equivalent ones that return earlier.
+# The bit mask of the running updates that do the same as this one but return earlier, and so are linearized first.
 GOES_AFTER = 2
 KIND = 3  # For indeterminate operations: whether they are plain writes or other updates, as an `OpKind`.
-# How many indeterminate operations of this kind were invoked, not counting those that every search state has used.
+# How many indeterminate operations of this kind have been invoked so far.
+# Those that all search states have already linearized are subtracted, because they offer no choice any more.
 AVAILABLE = 4
 MOVE_ROWS = 5
 
@@ -75,7 +82,7 @@ NO_MOVE = -1
 
 # Row indices of the array `SweepMemory.states`, which tracks the operations that expect each value of a register.
 # The array has one column per model state, and is used only for register-like models.
-# An extra last column stands for all values that no remaining operation expects.
+# Values that no remaining read or cas expects are indistinguishable, so they all share one extra last column.
 REQUIRED_BY_OPEN = 0  # The bit mask of the open operations that require the state.
 # How many of the indeterminate operations invoked so far expect this value, as cas(1, 2) expects 1.
 REQUIRED_BY_INFO = 1
@@ -84,7 +91,7 @@ STATE_ROWS = 3
 
 # Indices into the array `SweepMemory.scalars` for the settings that the Python caller provides.
 HAS_ASSIGNMENT_FORM = 0
-# This entry and the next four are on/off flags for the search optimizations in `breadth_first_search.Reductions`.
+# The next five entries switch the search's pruning rules on or off. `breadth_first_search.Reductions` describes them.
 HIDDEN_WRITES = 1
 EARLIEST_FIRST = 2
 FEWEST_USED = 3
@@ -127,7 +134,8 @@ _ROW_MASK = (1 << _ROW_BITS) - 1
 
 # Each search state counts the indeterminate operations that it has linearized, in 16-bit counters.
 # Four counters are packed into one 64-bit word.
-# The top bit of each counter stays zero, so that one subtraction compares all four.
+# The top bit of each counter is kept free, so that one subtraction can compare two words counter by counter.
+# `_has_used_no_more_info_ops` explains how.
 COUNTERS_PER_WORD = 4
 MAX_COUNTER = (1 << 15) - 1
 _COUNTER_BITS = 16
@@ -179,9 +187,12 @@ def run_frontier_sweep(
     max_steps: int,
     source_checksum: int = SOURCE_CHECKSUM,  # noqa: ARG001
 ) -> int:
-    """Processes the events before index `end_event`, for about `max_steps` steps at most. Returns a status.
+    """Runs the breadth-first linearizability search up to the event at index `end_event`, and returns a status code.
 
-    Callers must not pass `source_checksum`. Its default value invalidates numba's cache when a source file changes.
+    After about `max_steps` steps it returns PAUSED, and the next call resumes there.
+
+    Callers must not pass `source_checksum`. It exists because its default value changes with the source files, and that
+    makes numba recompile this function instead of loading outdated code from its cache.
     """
     scalars, events, returned = memory.scalars, inputs.events, inputs.returned
     scalars[STEPS] = 0
@@ -196,7 +207,7 @@ def run_frontier_sweep(
         if status != CONTINUE:
             return status
         scalars[EVENT] += 1
-        # Charge the budget for one pass over the current search states, which most events need.
+        # Most events take one pass over the current search states. Charge one budget step per 16 of them.
         scalars[STEPS] += 1 + (scalars[FRONTIER_SIZE] >> 4)
         if scalars[STEPS] >= max_steps:
             return PAUSED
@@ -303,10 +314,10 @@ def _release_slot(inputs: SweepInput, memory: SweepMemory, index: int) -> None:
 
 @compile_numba_helper
 def _process_info_op(inputs: SweepInput, memory: SweepMemory, index: int) -> int:
-    """Processes the invocation of an indeterminate operation.
+    """Processes the invocation of an indeterminate operation, which the search may linearize at any later point.
 
-    Interchangeable indeterminate operations, such as several timed-out write(1), form a group and are only counted.
-    They need no bit in the masks of open operations.
+    Identical indeterminate operations, such as several timed-out write(1), are interchangeable. So the search does not
+    give each a bit in its masks, as it does for other operations. It keeps one count for the whole group.
     """
     moves, requires = memory.moves, memory.steps.requires
     op_class = inputs.classes[index]
@@ -383,7 +394,10 @@ def _clear_if_done_everywhere(scalars: Int64Array, rows: Int64Array, slot: int) 
 
 @compile_numba_helper
 def _discard_used_info_ops(memory: SweepMemory, by_class: Int64Array) -> None:
-    """Forgets the indeterminate operations that every search state has already linearized, to free their columns."""
+    """Stops tracking the indeterminate operations that all search states have already linearized.
+
+    They offer the search no choice any more. A group with no operations left frees its column of `moves`.
+    """
     scalars, rows, moves = memory.scalars, memory.rows, memory.moves
     for move in range(SLOT_COUNT, moves.shape[1]):
         used_by_all = moves[AVAILABLE, move]
@@ -421,7 +435,8 @@ def _start_closure(memory: SweepMemory, target: int) -> bool:
         if not done & bit:
             if not _enqueue_path(memory, state, done, hideable, 0, row, NO_MOVE):
                 return False
-            # The returning write may also have taken effect just before a concurrent write, which overwrote it.
+            # If the returning write is HIDEABLE, there is a second option: insert it just before a concurrent write.
+            # That write overwrites it at once, so the operation counts as linearized and the state stays the same.
             if not hideable & bit:
                 continue
         if not _record_reached_configuration(memory, state, done | bit, hideable, bit, row, NO_MOVE):
@@ -455,7 +470,8 @@ def _extend_path(memory: SweepMemory, row: int, target: int) -> int:
     scalars, rows, moves = memory.scalars, memory.rows, memory.moves
     candidates = scalars[OPEN] & ~rows[row, DONE] & ~scalars[READERS]
     if rows[row, UNOBSERVED]:
-        # Skip plain writes after a write that nothing has seen. The search covers that order separately (HIDEABLE).
+        # The last update has not been seen by any operation, so do not overwrite it with a plain write now.
+        # No order is lost: a write that is overwritten unseen can be inserted afterwards (see HIDEABLE).
         candidates &= ~scalars[BLIND_WRITES]
     updates = _filter_legal_slots(memory, rows[row, STATE], candidates)
     if updates == UNKNOWN:
@@ -494,9 +510,10 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
         is_blind = scalars[BLIND_WRITES] & bit != 0
         is_unobserved = is_blind
     # Of two equivalent updates, such as two write(1), the one that returns earlier is linearized first.
-    # An indeterminate operation never returns, so it is linearized after its equivalents.
-    # Fixing the order of two updates is safe only if they could swap places in any linearization.
-    # A swap can fail if only the earlier update can be inserted into the past (HIDEABLE). Then try both orders.
+    # An indeterminate operation never returns, so it waits for all running operations that do the same.
+    # Trying only this one order loses nothing if the two updates could swap places in any linearization.
+    # That may not hold if only the earlier one can still be inserted before a past write (it is HIDEABLE).
+    # In that case this update does not wait, so both orders are tried.
     must_go_first = moves[GOES_AFTER, move] & ~done
     if not hideable & bit:
         must_go_first &= ~hideable
@@ -512,9 +529,9 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
     if is_blind:
         next_hideable |= scalars[BLIND_WRITES] & ~next_done
     if is_info and next_state == state and next_hideable == hideable:
-        # Skip an indeterminate operation that leaves the state unchanged, unless it can undo a concurrent write.
-        # Example: a register holds 1, and write(2), cas(1, 3) and an indeterminate write(1) are concurrent.
-        # If a later read returns 3, the only valid order may be write(2), write(1), cas(1, 3), read.
+        # An indeterminate operation that changes nothing is useless, unless it can overwrite a running write.
+        # For example, a register holds 1, and write(2), cas(1, 3) and an indeterminate write(1) are concurrent.
+        # If 3 is read afterwards, write(1) may be needed to undo the 2, in the order write(2), write(1), cas(1, 3).
         return CONTINUE
     if is_unobserved and move != target:
         has_observer = _can_any_op_observe_state(memory, next_state, done)
@@ -543,11 +560,12 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
 
 @compile_numba_helper
 def _can_any_op_observe_state(memory: SweepMemory, state: int, done: int) -> int:
-    """Returns 1 if an operation that depends on the state, such as a read or a cas, could come next in `state`.
+    """Returns 1 if some read, cas or other operation that depends on the state is legal next in `state`, and else 0.
 
-    If none could, the result is 0, and there is no need to try a write that leads to `state` now. That write can
-    instead be placed directly before the next write or, if it is indeterminate, be left out. Returns
-    UNKNOWN if the model must first compute a state transition.
+    The search uses this to avoid trying a write that nothing would see. No linearization is lost: an unseen write can
+    be inserted later, just before the write that overwrites it, or be left out if it is indeterminate.
+
+    Returns UNKNOWN if the model must first compute a state transition.
     """
     scalars, moves = memory.scalars, memory.moves
     observers = _filter_legal_slots(memory, state, scalars[OPEN] & ~done & ~scalars[BLIND_WRITES])
@@ -569,7 +587,10 @@ def _can_any_op_observe_state(memory: SweepMemory, state: int, done: int) -> int
 
 @compile_numba_helper
 def _look_up_transition(memory: SweepMemory, state: int, op_class: int) -> int:
-    """Looks up the next state in the transition table, and records the state and the class if it is missing."""
+    """Returns the model's state after an operation of `op_class` in `state`, from the cached transitions.
+
+    On a cache miss this returns UNKNOWN, and notes both arguments so that the Python caller can ask the model.
+    """
     next_state = look_up_next_state(memory.steps, state, op_class)
     if next_state == UNKNOWN:
         memory.scalars[MISSING_STATE] = state
@@ -614,7 +635,7 @@ def _record_reached_configuration(
     row = scalars[CAPACITY] + scalars[REACHED_COUNT]
     done &= ~target_bit
     # A register's value matters only while some remaining operation expects to see it.
-    # So all values that no remaining operation expects are treated as one, which shrinks the search.
+    # All values that no remaining operation expects are therefore replaced by one, so that more search states coincide.
     if scalars[MERGING] and not _is_state_still_required(memory.states, state, done):
         state = memory.states.shape[1] - 1
     _write_row(scalars, rows, row, state, done, hideable & ~target_bit, 0, parent, move)
@@ -635,10 +656,11 @@ def _is_state_still_required(states: Int64Array, state: int, done: int) -> bool:
 def _enqueue_path(
     memory: SweepMemory, state: int, done: int, hideable: int, unobserved: int, parent: int, move: int
 ) -> bool:
-    """Queues a search path to be extended later, unless it is redundant. Returns False if the queue is full.
+    """Queues a partial linearization (a path) to be extended later. Returns False if the queue is full.
 
-    A path is redundant if a queued path is the same except that it has used at most as many indeterminate operations of
-    each group. Without this check, two indeterminate operations could lead back and forth between the same states.
+    The path is dropped if the queue has one that differs only by having linearized no more indeterminate operations of
+    any kind, because that one can do everything that this one can. This also cuts off useless loops, such as switching
+    back and forth between timed-out write(1) and write(2).
     """
     scalars, rows, hash_tables = memory.scalars, memory.rows, memory.hash_tables
     row = 2 * scalars[CAPACITY] + scalars[QUEUE_SIZE]
@@ -649,7 +671,7 @@ def _enqueue_path(
     if head != NONE:
         if _is_redundant_path(scalars, rows, head, row):
             return True
-        # The hash table keeps pointing to the head of the linked list, so the new row is inserted after the head.
+        # Link the new row in second place, behind `head`, so that the hash table's pointer to `head` stays valid.
         rows[row, NEXT] = rows[head, NEXT]
         rows[head, NEXT] = row
     else:
@@ -712,10 +734,11 @@ def _write_row(
     parent: int,
     move: int,
 ) -> None:
-    """Stores in `rows[row]` the search state that results from linearizing `move` after the search state `parent`.
+    """Fills `rows[row]` with a new search state: the one in `rows[parent]`, extended by the operation `move`.
 
-    The new row inherits the parent's counts of used indeterminate operations. If `move` is indeterminate, its count
-    grows by one, unless the search may reuse such operations (RELAXED).
+    The caller has computed all fields except the counts of linearized indeterminate operations. These are copied from
+    the parent. If `move` is indeterminate, its count grows by one, except in the approximate search (RELAXED), which
+    lets such an operation take effect any number of times.
     """
     rows[row, STATE] = state
     rows[row, DONE] = done
@@ -824,7 +847,8 @@ def _drop_dominated_configurations(
         if not _mark_dominated_configurations(scalars, rows, row, head):
             hash_tables[_REACHED_TABLE, bucket] = generation << _ROW_BITS | row
         scalars[CURSOR] += 1
-        scalars[STEPS] += scalars[CURSOR] & 15 == 0  # Charge the budget one step for every sixteen search states.
+        # The comparison is true for every 16th search state, so the budget is charged one step per 16 of them.
+        scalars[STEPS] += scalars[CURSOR] & 15 == 0
     destination = start
     for row in range(start, end):
         if not rows[row, _IS_DOMINATED]:
@@ -837,9 +861,10 @@ def _drop_dominated_configurations(
 
 @compile_numba_helper
 def _mark_dominated_configurations(scalars: Int64Array, rows: Int64Array, row: int, other: int) -> bool:
-    """Compares `row` with each row in the linked list that starts at `other`, and marks the redundant row of each pair.
+    """Marks redundant search states, by comparing `row` with those in the linked list that starts at `other`.
 
-    Returns True if `row` itself is dominated.
+    A search state is redundant (dominated) if another one allows every order of the remaining operations that it
+    allows. Returns True if `row` itself is redundant.
     """
     comparisons = 0
     while other != NONE and comparisons < _MAX_COMPARISONS:
@@ -866,7 +891,8 @@ def _truncate_to_beam(scalars: Int64Array, rows: Int64Array, group_count: int) -
         rows[row, _TOTAL_USED] = 0
         for group in range(group_count):
             rows[row, _TOTAL_USED] += _get_used_info_op_count(rows, row, group)
-    # Find the smallest limit on used indeterminate operations that still keeps BEAM_WIDTH search states.
+    # Find the smallest `cutoff` that keeps enough search states for the beam (BEAM_WIDTH).
+    # A search state is within the cutoff if it has linearized at most that many indeterminate operations.
     cutoff = 0
     while _count_rows_up_to(rows, start, end, cutoff) < scalars[BEAM_WIDTH]:
         cutoff += 1

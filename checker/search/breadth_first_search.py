@@ -60,7 +60,8 @@ class Reductions(NamedTuple):
     # If two search paths differ only in the indeterminate operations used, keep the one that used fewer.
     fewest_used: bool = True
     dominance: bool = True  # Drop a search state if another search state allows all of the same continuations.
-    # Treat all values that no remaining operation expects as one value. Only the compiled search does this.
+    # Merge search states that differ only in a register value that no remaining read or cas expects.
+    # Only the compiled search implements this rule.
     merging: bool = True
 
 
@@ -68,7 +69,10 @@ ALL_REDUCTIONS = Reductions()
 
 
 class SweepResult(NamedTuple):
-    """Describes where a sweep stopped. Both optional fields are None if the sweep processed all requested events."""
+    """Describes where the breadth-first search stopped, and why.
+
+    `impossible_op` and `give_up_reason` are both None if it simply reached the last event that it was asked to process.
+    """
 
     position: int  # The first event that was not processed.
     impossible_op: int | None = None  # The index of the operation that could not be linearized before its return.
@@ -106,14 +110,15 @@ class Sweep:
         self.width = width
         self.relaxed = relaxed
         self.reductions = reductions
-        # The distinct kinds of indeterminate operations, such as "write 3".
-        # Each search state has one usage count per kind, in this order.
+        # The distinct classes of indeterminate operations. All timed-out write(3) form one class, for example.
+        # A search state records how many of each class it has linearized in a tuple `used`, which has the same order.
         self.info_classes = list(problem.info_ops_by_class)
         # For each class of interchangeable operations, the number of indeterminate ones invoked so far.
         self.available = dict.fromkeys(self.info_classes, 0)
         self.bits: dict[int, int] = {}  # Maps the index of each open operation to its bit in the bit masks.
         self.readers: dict[int, int] = {}  # Like `bits`, but only for the open read-only operations.
-        self.updates: dict[int, int] = {}  # Like `bits`, but only for the open operations that may change the state.
+        # Maps the index of each open operation that may change the state to its bit in the bit masks.
+        self.updates: dict[int, int] = {}
         self.blind_bits = 0  # The bit mask of the open writes that ignore the old state (blind writes).
         self.frontier: dict[_Configuration, Trail | None] = {(0, 0, 0, (0,) * len(self.info_classes)): None}
         self.visited_states: set[int] = set()
@@ -199,9 +204,10 @@ class Sweep:
     def _drop_dominated_configurations(
         self, reached: dict[_Configuration, Trail | None]
     ) -> dict[_Configuration, Trail | None]:
-        """Removes redundant search states (configurations): those whose continuations another one allows too.
+        """Shrinks the set of search states (configurations) by dropping the redundant ones.
 
-        A beam search then keeps at most `width` of the rest.
+        A search state is redundant if another one allows every order of the remaining operations that it allows. A beam
+        search then keeps at most `width` of the rest.
         """
         frontier = reached
         if len(reached) > 1 and self.reductions.dominance:
@@ -289,8 +295,8 @@ class _Closure:
                 self._record_reached_configuration(configuration, trail)
                 continue
             if hideable & bit:
-                # The returning write may have taken effect just before a concurrent write that is already linearized.
-                # That other write overwrote it at once, so the state stays the same.
+                # The returning write can be inserted just before a concurrent write that is already linearized.
+                # It is then overwritten at once, so it counts as linearized and the state stays the same.
                 self._record_reached_configuration((state, done | bit, hideable, used), (trail, ~self.target))
             self._enqueue_path(_Path(configuration, is_unobserved=False, trail=trail))
         max_beam_paths = BEAM_PATHS_PER_CONFIGURATION * sweep.width
@@ -332,8 +338,9 @@ class _Closure:
     def _extend_by_open_updates(self, path: _Path) -> None:
         """Tries each running update as the next operation of a partial linearization.
 
-        A plain write is skipped if the path ends with a write that nothing has seen, because it would only overwrite
-        that write. The search covers that order separately, with the `hideable` mask.
+        If nothing has seen the effect of the path's last update, plain writes are not tried, because they would only
+        overwrite it. No order is lost: a write that is overwritten unseen can be inserted afterwards, which is what the
+        `hideable` mask is for.
         """
         sweep = self.sweep
         problem = sweep.problem
@@ -361,9 +368,10 @@ class _Closure:
             )
 
     def _extend_by_info_ops(self, path: _Path) -> None:
-        """Tries indeterminate operations as the next operation of a partial linearization.
+        """Tries each kind of indeterminate operation as the next operation of a partial linearization.
 
-        Only one of several interchangeable operations is tried, and only if another operation could observe its effect.
+        Identical ones, such as several timed-out write(1), lead to the same result, so only one of them is tried. An
+        indeterminate operation need not take effect at all, so it is skipped if no operation could see its effect.
         """
         sweep = self.sweep
         problem = sweep.problem
@@ -375,9 +383,9 @@ class _Closure:
             next_state = problem.transitions.step(state, op_class)
             index = problem.info_ops_by_class[op_class][used[group]]
             is_blind = hides_writes and problem.kinds[index] == OpKind.BLIND
-            # Skip an indeterminate operation that leaves the state unchanged, unless it can undo a concurrent write.
-            # Example: a register holds 1, and write(2), cas(1, 3) and an indeterminate write(1) are concurrent.
-            # If a later read returns 3, the only valid order may be write(2), write(1), cas(1, 3), read.
+            # An indeterminate operation that changes nothing is useless, unless it can overwrite a running write.
+            # For example, a register holds 1, and write(2), cas(1, 3) and an indeterminate write(1) are concurrent.
+            # If 3 is read afterwards, write(1) may be needed to undo the 2, in the order write(2), write(1), cas(1, 3).
             hides_a_write = is_blind and bool(sweep.blind_bits & ~(done | hideable))
             if next_state == ILLEGAL or (next_state == state and not hides_a_write):
                 continue
@@ -386,7 +394,8 @@ class _Closure:
             ):
                 continue
             if any(not bit & (done | hideable) for bit in self._updates_by_class.get(op_class, {}).values()):
-                # Use an equivalent update that does return instead. The indeterminate one can still take effect later.
+                # A running update does the same as this indeterminate one, and must take effect before it returns.
+                # So use that update first. The indeterminate one has no deadline, and stays available.
                 continue
             next_used = used
             if not sweep.relaxed:
@@ -399,10 +408,10 @@ class _Closure:
             )
 
     def _record_extended_path(self, path: _Path) -> None:
-        """Stores a partial linearization that has just grown by one operation.
+        """Stores a partial linearization that has just grown by one operation, as a result or for further extension.
 
-        First, every open read that matches the new state is linearized too. The path is complete if it now contains the
-        returning operation. Otherwise it is queued to grow further.
+        First it is extended by every open read that matches the new state. If it then contains the operation whose
+        return is being processed, it is a result. Otherwise it goes into the queue to be extended further.
         """
         (state, done_before, hideable, used), is_unobserved, trail = path
         done = done_before
@@ -417,13 +426,13 @@ class _Closure:
             self._enqueue_path(_Path((state, done, hideable, used), is_unobserved and done == done_before, trail))
 
     def _must_wait_for_earlier_update(self, index: int, bit: int, done: int, hideable: int) -> bool:
-        """Checks whether this update must wait for an equivalent concurrent update that returns earlier.
+        """Checks whether the search can skip this update for now, because an identical one should be linearized first.
 
-        For example, of two concurrent write(1) operations, the search uses the one that returns first.
-        This loses nothing as long as the two can swap places in any linearization.
+        Of two concurrent write(1), for example, the search tries only the order in which the one that returns first
+        goes first. This loses nothing as long as the two can swap places in any linearization.
 
-        There is one exception. A write in `hideable` can be inserted into the past, just before another write, so a
-        swap may be impossible. If only the earlier update is in `hideable`, both orders are tried.
+        They may not be able to if only the earlier one can still be inserted before a past write (it is in `hideable`).
+        In that case this update does not wait, so both orders are tried.
         """
         returned = self.sweep.problem.returned
         return any(
@@ -434,8 +443,8 @@ class _Closure:
     def _can_any_op_observe_state(self, state: int, done: int) -> bool:
         """Checks whether any operation that depends on the state, such as a read or a cas, is legal next in `state`.
 
-        If none is, nothing would see a write of `state`, so the search skips that write for now. The write can still be
-        inserted just before the next write. An indeterminate write can also be left out.
+        The search uses this to avoid trying a write that nothing would see. No linearization is lost: an unseen write
+        can be inserted later, just before the write that overwrites it, or be left out if it is indeterminate.
         """
         if (state, done) not in self._has_observer_cache:
             sweep = self.sweep
@@ -457,8 +466,9 @@ class _Closure:
 def reconstruct_linearization(problem: Problem, trail: Trail | None) -> list[int]:
     """Returns the linearization that the search found, as a list of operation indices.
 
-    `trail` is a linked list of these indices in reverse order. A negative entry `~index` marks a write that was
-    overwritten before anything saw it. That write is inserted just before the most recent plain write.
+    `trail` is a linked list of the search's choices, newest first. Most entries are the index of the operation that
+    came next. A negative entry `~index` means that the search placed this write into the past, where it was overwritten
+    unseen. It belongs just before the last plain write so far.
     """
     entries = []
     while trail is not None:

@@ -52,7 +52,8 @@ def infer_operation_effects(arrays: ProblemArrays, transitions: Transitions, met
     is_assignment = (is_reader | has_one_result) & ((legal_count <= 1) | is_always_legal)
     if not is_assignment.all():
         return arrays._replace(kinds=kinds)
-    # Some operations are illegal in every state. To encode that, they require a dummy state that never occurs.
+    # `requires` names the one state in which an operation is legal, but some operations are legal in none.
+    # Those get the number of a dummy state that never occurs.
     unreachable_state = state_count
     only_legal_state = np.where(legal_count == 1, is_legal.argmax(axis=0), unreachable_state)
     requires = np.where(is_always_legal, NONE, only_legal_state)

@@ -103,8 +103,9 @@ class CompiledSweep:
         if self._width:
             return GaveUp(f"a beam of {self._width} configurations found no order")
         if self._relaxed:
-            # This approximate search can reuse indeterminate operations, and so get past the real violation.
-            # So the operation at which it got stuck is not reported as evidence.
+            # The relaxed search lets an indeterminate operation take effect repeatedly, so it accepts too much.
+            # If even it fails, the history is invalid, but the first real violation may lie earlier.
+            # So the operation at which it failed is not reported as evidence.
             return Refuted()
         return Refuted((result.impossible_op,))
 
@@ -145,7 +146,7 @@ class CompiledSweep:
 
     @property
     def size_bytes(self) -> int:
-        """Returns the memory that the sweep occupies in addition to the arrays of the problem."""
+        """Returns the bytes that the search's own arrays and its transition table occupy."""
         memory, inputs = self._memory, self._input
         arrays = (memory.scalars, memory.rows, memory.hash_tables, memory.moves, memory.states)
         size = sum(array.nbytes for array in (*arrays, inputs.events, inputs.slot_of_op, inputs.by_class))
@@ -162,7 +163,7 @@ class CompiledSweep:
         )
 
     def _add_group_columns(self) -> None:
-        """Grows the search's arrays so that they can count twice as many distinct indeterminate operations."""
+        """Makes room for more kinds of indeterminate operations, by at least doubling the columns that track them."""
         moves = self._memory.moves
         group_count = moves.shape[1] - SLOT_COUNT
         new_group_count = max(_MIN_NEW_GROUPS, group_count)
@@ -216,7 +217,7 @@ class CompiledSweep:
         """
         inputs = self._input
         memory = copy.deepcopy(self._memory)
-        # Give the artificial read a new class number, so that it counts as different from all other operations.
+        # Operations with the same class number count as identical, so the substituted read gets an unused number.
         classes = inputs.classes.copy()
         classes[index] = len(memory.steps.requires)
         kinds = inputs.kinds.copy()
@@ -234,9 +235,10 @@ class CompiledSweep:
 
 
 def count_events_before(arrays: ProblemArrays, position: int, *, end: bool = False) -> int:
-    """Returns the number of invocations and returns that come before `position` in the history.
+    """Returns how many of this object's invocations and returns come before `position` in the whole history.
 
-    If `end` is true, the invocations exactly at `position` count too, because they sort before a return there.
+    Pass `end=True` if `position` is that of a return. An invocation at the same position is ordered before that return,
+    so it is then counted too.
     """
     return int(np.count_nonzero(arrays.invoked < position + end) + np.count_nonzero(arrays.returned < position))
 
@@ -244,8 +246,9 @@ def count_events_before(arrays: ProblemArrays, position: int, *, end: bool = Fal
 def could_state_occur_during_operation(sweep: CompiledSweep, index: int, state: int) -> bool:
     """Checks whether the object could have had the value `state` while the operation at `index` was running.
 
-    For this, a copy of the search replaces the operation with a read of `state`, and runs until that read returns. The
-    original search does not advance. It must not have reached the operation yet, and the operation must have a return.
+    That is the case if a read of `state` would have been linearizable in place of the operation. So this makes that
+    substitution in a copy of `sweep`, and runs the copy until the read returns. `sweep` itself is unchanged. It must
+    not have reached the operation yet, and the operation must have a return.
     """
     return_event = count_events_before(sweep.arrays, int(sweep.arrays.returned[index]), end=True)
     result = sweep.copy_with_reader(index, state).run(upto=return_event + 1)

@@ -41,7 +41,8 @@ from .encode_operations_as_integers import NEVER, OpKind
 from .numba_helpers import compile_with_numba, hash_int, look_up_next_state, lowest_set_bit
 
 # The compiled functions return one of these status codes.
-_SUCCESS = 0  # The search found a linearization or, in `_descend_to_next_successor`, an unvisited node.
+# The search found a linearization. From `_descend_to_next_successor`, it means that a new node was entered.
+_SUCCESS = 0
 _EXHAUSTED = 1  # The search has no moves left to try.
 # The caller must ask the model for the state transition `cursor[_MISSING_KEY]`, and then resume.
 _MISSING_TRANSITION = 2
@@ -64,7 +65,7 @@ _HASH_BYTES_PER_NODE = 20
 
 # Each search node counts the indeterminate operations that it has linearized, in 16-bit counters.
 # Four counters are packed into one 64-bit word.
-# A counter uses only 15 bits. The spare top bit lets one subtraction compare four counters at once.
+# The top bit of each counter is kept free, so that one subtraction can compare two words counter by counter.
 _COUNTERS_PER_WORD = 4
 _COUNTER_BITS = 16
 _MAX_COUNTER = (1 << 15) - 1
@@ -97,10 +98,10 @@ _PATH_MOVE = 1  # The operation that was linearized to reach this search node.
 _PATH_TRIED = 2  # How many candidates for the next operation have been tried at this search node.
 _PATH_COLUMNS = 3
 
-# Entries of `cursor`, which holds the current node and the progress of the search.
+# Indices into the array `cursor`, which holds the search's variables: its current node and its progress.
 _EVENT = 0
 _STATE = 1
-_DONE = 2  # The bit mask of the open operations that are linearized.
+_DONE = 2  # The bit mask of the operations that have not returned yet but are already linearized.
 _OPEN = 3  # The bit mask of the open operations.
 _READERS = 4  # The bit mask of the open read-only operations.
 _BLIND_WRITES = 5  # The bit mask of the open writes that ignore the old state.
@@ -113,7 +114,7 @@ _MAX_STALLED_NODES = 11  # How many nodes may be visited without reaching a furt
 _STEPS = 12
 _PAUSE_AT_STEPS = 13
 _MISSING_KEY = 14  # Identifies the state transition that the model must compute next.
-# From this index on, `cursor` holds one entry per bit of the masks: the open operation that owns the bit.
+# Each open operation is assigned one bit in the masks above. `cursor[_SLOT_OPS + b]` is the operation that has bit b.
 _SLOT_OPS = 15
 _OPEN_UPDATES = _SLOT_OPS + SLOT_COUNT  # The start of the list of open updates, in invocation order.
 _CURSOR_SIZE = _OPEN_UPDATES + SLOT_COUNT + 1
@@ -318,7 +319,8 @@ def _record_visited_node(store: _NodeStore, groups: Int64Array, cursor: Int64Arr
     while other >= 0 and comparisons < _MAX_COMPARISONS:
         is_dominated = True
         for word in range(_NODE_USED, nodes.shape[1]):
-            # Compare four packed counters with one subtraction. The test is true if any counter of `other` is larger.
+            # Each word packs four counters. Setting the free top bit of each lets one subtraction compare all four.
+            # A top bit is borrowed, and so cleared, exactly where `other` has the larger counter.
             if ((nodes[new, word] | _COUNTER_TOP_BITS) - nodes[other, word]) & _COUNTER_TOP_BITS != _COUNTER_TOP_BITS:
                 is_dominated = False
         if is_dominated:
@@ -361,10 +363,13 @@ def _can_any_op_observe_state(
 def _try_candidate_move(
     operations: Int32Array, steps: StepArrays, groups: Int64Array, cursor: Int64Array, candidate: int
 ) -> int:
-    """Returns the state that results from linearizing one candidate operation next.
+    """Returns the model's state after linearizing the operation with the number `candidate` next.
 
-    Returns NONE if the operation is illegal or pruned, and UNKNOWN if the model must first compute the transition. The
-    candidates are numbered: first the open updates in invocation order, then the groups of indeterminate operations.
+    The candidates are numbered from 0: first the open updates in invocation order, then one for each group of identical
+    indeterminate operations.
+
+    Returns NONE if the operation is illegal here or need not be tried, and UNKNOWN if the model must first compute the
+    transition.
     """
     state = cursor[_STATE]
     group = candidate - cursor[_UPDATE_COUNT]
@@ -436,10 +441,10 @@ def _descend_to_next_successor(
     order: Int64Array,
     rounds: int,
 ) -> int:
-    """Takes one step down in the depth-first search, to an unvisited child node. Returns `_EXHAUSTED` if none is left.
+    """Linearizes one more operation, to reach a search node that is not visited yet. Returns `_EXHAUSTED` if none can.
 
-    If `rounds` is 1, the candidate operations are tried in order. If it is 2, the search first tries those that satisfy
-    the operation that returns next, and then the others.
+    `rounds` is the number of passes over the candidate operations. With 1, they are simply tried in order. With 2, the
+    first pass tries only those that get the search past the next return event, and the second pass tries the rest.
     """
     operations, events, path = event_table.operations, event_table.events, store.path
     depth = cursor[_DEPTH]
@@ -476,7 +481,7 @@ def _descend_to_next_successor(
                 path[depth + 1, _PATH_TRIED] = 0
                 cursor[_DEPTH] += 1
                 return _SUCCESS
-            # Undo the move.
+            # The search cannot continue from the new node, so take back the operation that led to it.
             if move < 0:
                 groups[-1 - move, _USED] -= 1
             _seek_event(operations, events, groups, cursor, event)
@@ -571,7 +576,10 @@ def _replay_path(
 
 @compile_with_numba
 def _rehash_nodes(nodes: Int64Array, buckets: Int32Array, next_node: Int32Array, start: int, end: int) -> None:
-    """Inserts the nodes in `range(start, end)` into the hash table, which must already hold all earlier nodes."""
+    """Adds the search nodes in `range(start, end)` to the hash table of visited nodes, when that table is rebuilt.
+
+    The nodes before `start` must already be in the table.
+    """
     for node in range(start, end):
         bucket = _find_bucket(nodes, buckets, node)
         next_node[node] = buckets[bucket]
@@ -644,9 +652,9 @@ def run_compiled_depth_first_search(
 
 
 def _find_blocking_op(event_table: _EventTable, furthest_event: int) -> tuple[int, ...]:
-    """Returns the index of the operation that the search could not linearize, as a tuple with zero or one entries.
+    """Returns the operation to blame after a failed search: the one whose return no order of operations got past.
 
-    That operation is the first suspect for the violation.
+    The result is a tuple with that operation's index. It is empty if the furthest event reached is not a return.
     """
     if furthest_event >= len(event_table.events):
         return ()
@@ -657,7 +665,7 @@ def _find_blocking_op(event_table: _EventTable, furthest_event: int) -> tuple[in
 
 
 def _event_position(arrays: ProblemArrays, event_table: _EventTable, event: int) -> int:
-    """Converts an index into `event_table.events` to a position in the whole history."""
+    """Returns the position in the whole history, across all keys, of this object's event number `event`."""
     if not len(event_table.events):
         return 0
     index, is_return = divmod(int(event_table.events[event]), 2)

@@ -149,12 +149,12 @@ def run_depth_first_search(
 
 
 class _VisitedNodes:
-    """Remembers the nodes that the depth-first search has visited, so that it can skip redundant ones.
+    """Remembers the nodes that the depth-first search has visited, so that it does not repeat work.
 
-    A new node is redundant (dominated) if a visited node is the same except that it has used at most as many
-    indeterminate operations of each class. The visited node can then do everything that the new one can.
-    Either it has already failed, or it lies on the current path and its remaining branches will find the same
-    linearization.
+    A new node is also skipped if a visited node differs from it only by having linearized no more indeterminate
+    operations of any kind. The visited node has at least as many of them left, so it can do everything that the new one
+    can. Skipping is safe: the visited node has either failed already, or is an ancestor whose remaining branches will
+    find any linearization that the new node would.
     """
 
     def __init__(self) -> None:
@@ -173,7 +173,10 @@ class _VisitedNodes:
 
 
 def _iter_moves_by_progress(problem: Problem, table: _ReturnTable, node: _Node) -> Iterator[_Move]:
-    """Yields the successors of a search node, starting with those that get the search past the next return event."""
+    """Yields the children of a search node, with the most promising ones first.
+
+    These are the ones in which the operation that returns next is linearized, so that the search moves past that event.
+    """
     return iter(sorted(_iter_successor_moves(problem, table, node), key=lambda move: move[0][0] == node[0]))
 
 
@@ -188,7 +191,7 @@ def _iter_successor_moves(problem: Problem, table: _ReturnTable, node: _Node) ->
     step = problem.transitions.step
     for index, bit, op_class, earlier_bits in table.updates[passed]:
         # Of two equivalent updates, such as two write(1), the one that returns first is linearized first.
-        # This loses no solution, because two equivalent updates can swap places in any linearization.
+        # The other order need not be tried: the two do the same, so they can swap places in any linearization.
         if done & bit or earlier_bits & ~done:
             continue
         next_state = step(state, op_class)
@@ -198,7 +201,8 @@ def _iter_successor_moves(problem: Problem, table: _ReturnTable, node: _Node) ->
             )
             yield successor, [index, *readers]
     for group, (op_class, indices) in enumerate(table.info_ops):
-        # Equivalent indeterminate operations, such as several timed-out write(1), are only counted.
+        # Identical indeterminate operations, such as several timed-out write(1), form a group.
+        # They are interchangeable, so the search tracks how many of a group it has used, and not which ones.
         # An indeterminate operation is skipped if it changes nothing, or if no operation could observe the change.
         if used[group] < table.available[passed][group]:
             next_state = step(state, op_class)
@@ -215,8 +219,9 @@ def _iter_successor_moves(problem: Problem, table: _ReturnTable, node: _Node) ->
 def _can_any_op_observe_state(problem: Problem, table: _ReturnTable, passed: int, state: int, done: int) -> bool:
     """Checks whether any operation that depends on the state, such as a read or a cas, is legal next in `state`.
 
-    Only the operations invoked so far are considered, because the search must linearize the returning operation before
-    any later one. Plain writes do not count, because they would overwrite `state` unseen.
+    If none is, it is pointless to linearize an indeterminate operation that leads to `state`. Plain writes do not
+    count, because they would overwrite `state` without seeing it. Nor do operations that are invoked after the next
+    return, because the operation that returns there must be linearized before them.
     """
     step = problem.transitions.step
     if any(not done & bit and step(state, op_class) != ILLEGAL for bit, op_class in table.observers[passed]):
@@ -226,10 +231,11 @@ def _can_any_op_observe_state(problem: Problem, table: _ReturnTable, passed: int
 
 
 def _advance_past_linearized_returns(problem: Problem, table: _ReturnTable, node: _Node) -> _Move:
-    """Moves the search forward through the history until it has to choose between operations.
+    """Moves the search forward through the history for as long as it has no choice to make.
 
-    On the way, it linearizes each open read that matches the current state. It also skips the returns of operations
-    that are already linearized. Linearizing a read early loses no solution, because a read does not change the state.
+    Each open read that matches the current state is linearized at once. That loses no solution, because a read does not
+    change the state. The search then passes each return whose operation is already linearized, and stops at the first
+    return whose operation is not.
     """
     passed, state, done, used = node
     step = problem.transitions.step

@@ -66,10 +66,11 @@ class ProblemArrays(NamedTuple):
     invoked: Int64Array  # The entries are the positions of the invocations in the history.
     returned: Int64Array  # The entries are the positions of the returns, or NEVER for an indeterminate operation.
     initial_state: int
-    state_count: int  # This count is meaningful only if `has_assignment_form` is true.
+    # The number of distinct register values. It is meaningful only if the operations are register-like.
+    state_count: int
     rows: Int64Array  # Each operation's row in the history's columns, or its index in the source `Problem`.
-    # For each operation, its column in the table of state transitions.
-    # None for register-like models, which need no table.
+    # For each operation, its column in the table that caches the model's state transitions.
+    # This is None for register-like operations, whose transitions are fully described by `requires` and `produces`.
     table_classes: Int64Array | None = None
 
     @property
@@ -85,7 +86,8 @@ class ProblemArrays(NamedTuple):
         """
         if self.table_classes is not None:
             return self.table_classes
-        # Number the distinct operations: first the writes, then the reads, then the compare-and-sets.
+        # Identical operations must get the same number, so compute it from the values that they require and produce.
+        # Writes, reads and compare-and-sets use three separate ranges of numbers, in that order.
         sparse_classes = np.where(self.requires == NONE, self.produces + 1, self.state_count + 1 + self.requires)
         cas_ops = np.flatnonzero((self.requires != NONE) & (self.produces != NONE))
         state_pairs = self.requires[cas_ops] * self.state_count + self.produces[cas_ops]
@@ -189,7 +191,9 @@ def encode_columns_by_operation_class(
         return None
     columns = operations.columns
     if get_declared_fields(model) and (columns.fields is not None or columns.result_fields is not None):
-        return None  # The grouping below ignores extra fields, but this model reads them.
+        # This model depends on extra fields of the events.
+        # The code below ignores them, so it would wrongly merge operations that differ only in those.
+        return None
     errors = np.where(columns.type == FAIL_CODE, columns.error, 0)
     key_columns = [columns.f, columns.type.astype(np.int64), columns.value, columns.result, errors]
     first_rows, groups = _group_equal_rows(key_columns)
@@ -221,7 +225,8 @@ def _group_equal_rows(columns: list[Int64Array]) -> tuple[Int64Array, Int64Array
     row_keys = np.zeros(len(columns[0]), np.int64)
     for column in columns:
         radix = int(column.max(initial=0)) + 1
-        # Each row's columns are combined into one integer. Renumber these integers before they overflow 64 bits.
+        # The columns are combined into one integer per row, like digits. That integer could overflow 64 bits.
+        # Before it does, replace the integers by their ranks, which are small and keep equal rows equal.
         if int(row_keys.max(initial=0)) >= (1 << 62) // radix:
             row_keys = np.unique(row_keys, return_inverse=True)[1]
         row_keys = row_keys * radix + column
@@ -339,9 +344,11 @@ class StepArrays(NamedTuple):
 def build_transition_arrays(
     arrays: ProblemArrays, table: TransitionTable | None, classes: Int64Array | Int32Array
 ) -> StepArrays:
-    """Packs the model's state transitions into arrays for the compiled searches. Call it again after each `table.fill`.
+    """Returns the arrays from which the compiled searches look up the model's state after an operation.
 
-    `table` is None for a register-like model, which needs no table. `classes` holds the class of each operation.
+    The result is outdated once `table.fill` has added transitions, so call this again then. `table` is None for a
+    register-like model, whose transitions follow from `arrays`. `classes[i]` is the number that operation i shares with
+    all operations identical to it.
     """
     if table is not None:
         empty = np.zeros(0, np.int64)

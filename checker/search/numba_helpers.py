@@ -34,7 +34,7 @@ _Function = TypeVar("_Function", bound=Callable[..., object])
 def _can_cache_on_disk() -> bool:
     """Checks whether numba can write its cache next to the modules, in the user's cache or in NUMBA_CACHE_DIR."""
     try:
-        # Enabling the cache for any function of this file makes numba raise if it has no writable cache directory.
+        # This is only a probe, and any function would do: numba raises here if it finds no writable cache directory.
         njit(cache=True)(_can_cache_on_disk)
     except RuntimeError as error:
         warnings.warn(
@@ -143,7 +143,7 @@ def look_up_next_state(steps: StepArrays, state: int, op_class: int) -> int:
         return int(produces)
     key = state * steps.width + op_class
     size = len(steps.keys)
-    if size == 0:  # A hash table size of 0 means that the transition table is dense.
+    if size == 0:  # Without hash keys, the transitions are stored in a plain array that is indexed by `key`.
         if key < len(steps.cells):
             return int(steps.cells[key])
         return UNKNOWN

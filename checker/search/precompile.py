@@ -44,8 +44,8 @@ def precompile_depth_first_search() -> None:
     with override_compile_threshold(0):
         search.check_zones()
     search.run_depth_first(BudgetMeter(Budget()), 1)
-    # This history has concurrent writes, followed by a read of a value that none of them wrote.
-    # A complete search of it takes about 24,000 nodes: every subset of the writes, with every last write.
+    # The code that grows the search's node table is compiled only when it runs, so a large search is needed too.
+    # Concurrent writes followed by an impossible read provide one: ruling out all orders takes about 24,000 nodes.
     count = _CONCURRENT_WRITES
     ops = [Op(process=n, f="write", value=n, type=OK, invoked=n, returned=count + n) for n in range(count)]
     ops.append(Op(process=0, f="read", result=-1, type=OK, invoked=2 * count, returned=2 * count + 1))
@@ -60,7 +60,11 @@ def precompile_breadth_first_search() -> None:
 
 
 def compile_transaction_loops() -> None:
-    """Compiles the transaction analysis. The two transactions miss each other's appends, so that every loop runs."""
+    """Compiles the inner loops of the transaction checker, by running it on a tiny history.
+
+    The history has two transactions, and each misses the append of the other. That forms a dependency cycle, so the
+    loops that search for cycles run as well.
+    """
     transactions = ([["r", "x", []], ["append", "y", 1]], [["r", "y", []], ["append", "x", 1]])
     ops = [
         Op(process=n, f="txn", value=transaction, type=OK, result=transaction, invoked=n, returned=2 + n)

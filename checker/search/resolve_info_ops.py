@@ -69,7 +69,7 @@ def resolve_indeterminate_operations(arrays: ProblemArrays) -> ProblemArrays | R
         info_ops = info_ops[is_observable]
 
         # An indeterminate operation must have taken effect if it is the only writer of a value that was read.
-        # Such a write is treated as completed, at the moment when the first read of its value returned.
+        # It did so before the first read of its value returned, so from here on it counts as completed at that moment.
         produced = arrays.produces[info_ops]
         is_forced = (producer_counts[produced] == 1) & (observations.first_return[produced] != NEVER)
         if not is_forced.any():

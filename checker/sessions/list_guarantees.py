@@ -163,7 +163,8 @@ def _writes_follow_reads_violations(
                 if op.f == "read":
                     elements = reads[op.invoked]
                     if len(representatives) == 1:
-                        # All reads are prefixes of one list, so only elements new to this session need checking.
+                        # Here all reads are prefixes of one list, so they start with the same elements.
+                        # Skip those that an earlier read of this session has already covered.
                         elements = elements[last_index + 1 :]
                     for element in elements:
                         index = read.indices.get(element, len(read.indices))

@@ -59,10 +59,10 @@ from .topological_sort_writes import can_order_version_blocks
 
 
 class _BlockSpans(NamedTuple):
-    """Holds time bounds for each block. A block is a write followed by a chain of cas operations.
+    """Holds the real-time bounds of each block, which is a write together with the cas operations that built on it.
 
-    For block i, the write had taken effect by the event index `ends[i]`. The last update of the chain was invoked at
-    the event index `starts[i]`.
+    Block a must come before block b if `ends[a] < starts[b]`. `ends[i]` is the event index by which the write of block
+    i had certainly taken effect. `starts[i]` is the event index at which its last update was invoked.
     """
 
     ends: Int64Array
@@ -77,16 +77,17 @@ class _Versions(NamedTuple):
 
     # The next four arrays have one entry per operation, plus a last one for the register's initial value.
     is_version: BoolArray  # True for the initial value, and for each update that is known to have taken effect.
-    block: Int64Array  # Versions that are linked by cas operations share a block number. The initial value has block 0.
+    # A write and the cas operations that built on it share one block number. The initial value is in block 0.
+    block: Int64Array
     index_in_block: Int64Array
     end: Int64Array  # the position by which the version had certainly taken effect
     # Maps a register value to the index of the update that wrote it. Only values that were observed have a valid entry.
     by_state: Int64Array
     # The next two fields have one entry per block (a write and the cas operations that built on it).
     spans: _BlockSpans
-    # Each block's place when the blocks are sorted by time. It is a first guess at the order of the writes.
+    # The index of each block in a list of all blocks sorted by time. This is a first guess at the order of the writes.
     rank: Int64Array
-    # True if the writes and cas operations can be put into an order that respects real time.
+    # True if the writes and cas operations have an order that respects real time, even if some reads were stale.
     respects_real_time: bool
 
 
@@ -129,7 +130,8 @@ def check_register_session_guarantees(
     if register is None:
         return make_all_guarantees_undecided("some operation is not a plain read, write or cas"), None
     ops = register.ops
-    # Session guarantees allow stale reads. So ignore real time, by pretending that every operation began at time 0.
+    # The call below works out which indeterminate updates took effect. It would reject some real-time violations.
+    # Those must not stop this analysis, so it is given a copy in which every operation began at time 0.
     resolved = resolve_info_ops.resolve_indeterminate_operations(
         ops._replace(rows=np.arange(len(ops.rows)), invoked=np.zeros_like(ops.invoked))
     )
@@ -204,7 +206,8 @@ def _describe_ambiguous_value(register: _RegisterHistory, resolved: ProblemArray
 
 
 def _build_versions(ops: ProblemArrays, resolved: ProblemArrays, blocks: unique_value_registers.Blocks) -> _Versions:
-    initial = len(ops.rows)  # The initial value gets the version number after those of all operations.
+    # A version is numbered by the index of the operation that wrote it. The initial value gets the next free number.
+    initial = len(ops.rows)
     updates = resolved.rows[resolved.produces != NONE]
     is_version = np.zeros(initial + 1, np.bool_)
     is_version[updates] = is_version[initial] = True
@@ -221,7 +224,8 @@ def _build_versions(ops: ProblemArrays, resolved: ProblemArrays, blocks: unique_
     by_state[ops.produces[updates]] = updates
     by_state[ops.initial_state] = initial
 
-    # A version had taken effect by the time its update returned, or the first operation that observed it returned.
+    # An update had certainly taken effect once it returned, or once an operation that saw its value returned.
+    # `end` is the earlier of these two positions.
     observers = np.flatnonzero((ops.requires != NONE) & (ops.returned != NEVER))
     first_observed = np.full(ops.state_count, NEVER, np.int64)
     np.minimum.at(first_observed, ops.requires[observers], ops.returned[observers])
@@ -246,7 +250,7 @@ def _build_versions(ops: ProblemArrays, resolved: ProblemArrays, blocks: unique_
 def _tighten_effect_deadlines(
     ops: ProblemArrays, updates: Int64Array, block: Int64Array, end: Int64Array
 ) -> tuple[Int64Array, bool]:
-    """Tightens the deadline by which each update must have taken effect, using the cas operations after it.
+    """Computes the position by which each update had certainly taken effect, using the cas operations that built on it.
 
     For example, if cas(1, 2) had taken effect by event 10, then so had write(1). `updates` must be sorted by cas chain
     (`block`), and in chain order within each.
@@ -254,27 +258,30 @@ def _tighten_effect_deadlines(
     Returns the new deadlines, and whether all chains respect real time. A chain violates real time if an update had
     taken effect before it, or an earlier update of the chain, was invoked.
     """
-    # NumPy cannot restart a running minimum or maximum at each cas chain.
-    # Adding a large offset per chain has that effect.
+    # A running maximum or minimum is needed within each cas chain, but NumPy computes one only over a whole array.
+    # So each chain's numbers are shifted above those of the previous chain, which keeps the chains from mixing.
     limit = 2 + int(max(ops.invoked.max(initial=0), ops.returned[ops.returned != NEVER].max(initial=0)))
     offset = block[updates] * limit
     latest_invocation = np.maximum.accumulate(ops.invoked[updates] + offset) - offset
     is_consistent = not (end[updates] < latest_invocation).any()
-    stand_in_for_never = limit - 1  # NEVER is too large to be offset, so a smaller number stands in for it.
+    # Adding an offset to NEVER would break that separation, so a number just above all real positions replaces it.
+    stand_in_for_never = limit - 1
     shifted_ends = np.minimum(end[updates], stand_in_for_never) + offset
     tightened = np.minimum.accumulate(shifted_ends[::-1])[::-1] - offset
     return np.where(tightened == stand_in_for_never, NEVER, tightened), is_consistent
 
 
 def _can_order_blocks(spans: _BlockSpans, rank: Int64Array, edges: Int64Array) -> bool:
-    """Checks whether the writes can be ordered so that they respect both real time and the constraints in `edges`.
+    """Checks whether the register's writes have an order that respects both real time and the constraints in `edges`.
 
-    A write and the cas operations that follow it move together, as one block. Each row of `edges` is (earlier block,
-    later block). `rank` is a first guess at the order. A topological sort is needed only where a constraint contradicts
-    that guess; the module's docstring explains why.
+    A write and the cas operations that built on it stay together, as one block. A row (a, b) of `edges` demands that
+    block a comes before block b.
+
+    `rank` is a guess at the order. Where the guess satisfies all constraints, nothing more is needed. Only the
+    stretches in which it violates one are sorted topologically; the module's docstring explains why that is enough.
     """
     backward_edges = edges[rank[edges[:, 0]] > rank[edges[:, 1]]]
-    # Find the writes for which the guessed order (`rank`) contradicts real time.
+    # Find each block that `rank` places too early: before some block that had taken effect before it started.
     by_end = np.argsort(spans.ends, kind="stable")
     running_max_rank = np.concatenate([[-1], np.maximum.accumulate(rank[by_end])])
     max_predecessor_rank = running_max_rank[np.searchsorted(spans.ends[by_end], spans.starts)]
@@ -296,7 +303,10 @@ def _can_order_blocks(spans: _BlockSpans, rank: Int64Array, edges: Int64Array) -
 
 
 class _SessionAccesses:
-    """Lists each client session's reads and writes of a register. A cas counts as a read followed by a write."""
+    """Lists the reads and writes of a register by client session, to check the session guarantees on them.
+
+    A cas is listed twice: as a read of the old value, and then as a write of the new one.
+    """
 
     def __init__(self, register: _RegisterHistory, versions: _Versions) -> None:
         self._register = register
@@ -327,7 +337,8 @@ class _SessionAccesses:
         previous_write = np.maximum.accumulate(np.where(self._is_write, np.arange(len(self._op_index)), -1))[reads]
         next_write = np.append(writes, -1)[np.searchsorted(writes, reads)]
         spans = self._versions.spans
-        # Monotonic writes ignores real time. So treat all writes as concurrent, and only keep the initial value first.
+        # The guarantee "monotonic writes" concerns only each session's own order of writes, and not real time.
+        # So it is checked with time bounds under which all writes overlap, and only the initial value comes first.
         is_initial = np.arange(len(spans.ends)) == 0
         timeless_spans = _BlockSpans(
             ends=np.where(is_initial, BEFORE_ALL - 1, NEVER), starts=np.where(is_initial, BEFORE_ALL - 1, BEFORE_ALL)
@@ -391,7 +402,8 @@ class _SessionAccesses:
 def _assign_sessions(process: Int64Array, is_indeterminate: BoolArray) -> Int64Array:
     """Returns a session id for each operation. This is `split_into_sessions` on arrays."""
     by_process = np.argsort(process, kind="stable")
-    # Count the earlier indeterminate operations. Each of them ends a session, so the count tells sessions apart.
+    # A process starts a new session after each indeterminate operation.
+    # So a session is identified by its process and by the number of indeterminate operations before it.
     earlier_indeterminate = np.zeros(len(process), np.int64)
     earlier_indeterminate[by_process] = np.cumsum(is_indeterminate[by_process]) - is_indeterminate[by_process]
     return np.unique(process, return_inverse=True)[1] * (len(process) + 1) + earlier_indeterminate
@@ -404,7 +416,7 @@ def _find_stale_reads(register: _RegisterHistory, versions: _Versions, before_po
     """
     ops, metadata = register.ops, register.metadata
     updates = np.flatnonzero(versions.is_version[: len(ops.rows)])
-    # Among `updates[i:]`, the one with the earliest deadline for taking effect is `updates[earliest_from[i]]`.
+    # `updates[earliest_from[i]]` is the update in `updates[i:]` that was first to have certainly taken effect.
     earliest_from = len(updates) - 1 - _running_argmin(versions.end[updates][::-1])[::-1]
 
     # A value is certainly overwritten by any update that began after the value had been written.
@@ -419,7 +431,7 @@ def _find_stale_reads(register: _RegisterHistory, versions: _Versions, before_po
     is_stale = replaced_at < ops.invoked[reads]
     reads, replaced_at = reads[is_stale], replaced_at[is_stale]
 
-    # Look up the timestamp at which each stale value had been overwritten. `replaced_at` holds only event indices.
+    # `replaced_at` is the index of the return event by which a stale value had been overwritten. Find its timestamp.
     completed = np.flatnonzero(ops.returned != NEVER)
     completed = completed[np.argsort(ops.returned[completed])]
     replaced_ns = metadata.return_time[completed[np.searchsorted(ops.returned[completed], replaced_at)]]
@@ -444,7 +456,7 @@ def _measure_stale_reads(
     initial = len(ops.rows)
     updates = np.flatnonzero(versions.is_version[:initial])
     update_starts, update_ends = ops.invoked[updates], versions.end[updates]
-    # The upper bound on staleness assumes that every indeterminate update took effect, even if nothing saw it.
+    # For the upper bound on staleness, assume the worst: every indeterminate update took effect, even an unseen one.
     candidates = np.flatnonzero(ops.produces != NONE)
     candidate_starts = ops.invoked[candidates]
     candidate_ends = np.where(versions.is_version[candidates], versions.end[candidates], NEVER)
@@ -459,7 +471,8 @@ def _measure_stale_reads(
         is_possibly_missed = (
             (candidate_starts < (op.returned or 0)) & (candidate_ends >= written_at) & (candidate_starts != written_at)
         )
-        # A value is overwritten only after its own write has begun, and after some other update has begun.
+        # Find the earliest moment at which the value that was read can have been overwritten.
+        # By then, both its own write and the first update that the read may have missed must have been invoked.
         earliest = int(candidates[is_possibly_missed][0])
         if version != initial:
             earliest = max(earliest, version)

@@ -156,7 +156,8 @@ def _find_proper_prefixes(lists: Collection[Elements]) -> set[Elements]:
 
     After sorting, such a list directly precedes a list that extends it.
     """
-    # Elements need not be comparable with each other, so they are sorted by an arbitrary rank.
+    # Sorting the lists would compare their elements, which fails for a mix such as 1 and "a".
+    # So each element is replaced by an arbitrary number for the sort.
     ranks = {element: rank for rank, element in enumerate(set(chain.from_iterable(lists)))}
     ordered = sorted(lists, key=lambda elements: [ranks[element] for element in elements])
     return {first for first, second in pairwise(ordered) if second[: len(first)] == first}
@@ -196,9 +197,10 @@ def _measure_staleness(read: _StaleListRead, appends: Sequence[_EffectiveAppend]
     missing = [append for append in appends if append.element not in present]
     certain_count = sum(1 for append in missing if append.end < op.invoked)
     possibly_missed = [append for append in missing if append.invoked < _return_position(op)]
-    # Find the earliest moment at which the read's result could have become outdated.
-    # The result cannot have been outdated before its newest append began, or before a missing append began.
-    # Ignore the appends that began after a missing one had taken effect: they show data loss, not a delay.
+    # For the upper bound on staleness, find the earliest moment at which the read's result can have become outdated.
+    # By then, the first append that it lacks had been invoked, and so had the last append that it contains.
+    # A contained append is ignored if it was invoked after a missing one had already taken effect.
+    # A result with the later append but without the earlier one shows lost data, which says nothing about delay.
     included = (append for append in appends if append.element in present and append.invoked < first_missed.end)
     earliest = min(possibly_missed, key=lambda append: append.invoked)
     newest_included = max(included, key=lambda append: append.invoked, default=None)
@@ -208,7 +210,7 @@ def _measure_staleness(read: _StaleListRead, appends: Sequence[_EffectiveAppend]
 
 
 def _find_earliest_append_per_suffix(appends: Sequence[_EffectiveAppend]) -> list[_EffectiveAppend]:
-    """Computes a suffix minimum: entry i is the append in `appends[i:]` with the smallest `end`."""
+    """Returns, for each i, the append in `appends[i:]` with the earliest deadline (`end`) for taking effect."""
     earliest = list(appends)
     for index in range(len(appends) - 2, -1, -1):
         if earliest[index + 1].end < earliest[index].end:

@@ -23,9 +23,9 @@ def can_order_version_blocks(ends: Sequence[int], starts: Sequence[int], edges: 
         if source != target:
             in_degree[target] += 1
             successors.setdefault(source, []).append(target)
-    # Blocks that are already ordered are deleted lazily from the stack and the heap below.
+    # A block that has been placed in the order stays in the stack and the heap below, and is skipped when it comes up.
     by_end = sorted(range(len(ends)), key=ends.__getitem__, reverse=True)  # a stack, with the earliest end on top
-    # This is a heap of the blocks that have no incoming edges.
+    # The blocks that no edge forces to wait for another block, as a heap with the earliest start on top.
     ready = [(starts[block], block) for block in by_end if not in_degree[block]]
     heapify(ready)
     is_removed = [False] * len(ends)

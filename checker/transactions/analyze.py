@@ -87,7 +87,8 @@ def analyze_history(
     findings = Findings(TransactionTable(history.operations))
     try:
         table = build_transaction_table(history, meter, of_lists=of_lists)
-        # Charge the memory budget in advance: inference needs about a dozen array entries per micro-operation and edge.
+        # Stop now if inferring the dependencies would exceed the memory budget.
+        # As an estimate, that needs about a dozen 8-byte array entries per micro-operation and edge.
         meter.spend(1, 8 * (len(table.elements) + 16 * len(table.kind)))
         findings = Findings(table)
         if of_lists:
@@ -137,7 +138,8 @@ def decide_consistency(
     findings = analysis.findings
     if query.cycle_kind is None or findings.build_order_facts is None:
         return ConsistencyDecision(VALID)
-    # An acyclic dependency graph proves serializability, so the order of the unread appends need not be searched.
+    # The order of appends that no read saw is unknown, and the code below searches for an order that works.
+    # For lists that search is unnecessary if the dependency graph has no cycle, which already proves serializability.
     # Cycles through edges that this consistency model ignores, such as real-time edges, do not matter here.
     serializable_model = consistency_models.SERIALIZABLE_BY_SUFFIX[query.suffix]
     if findings.is_list_append and (
@@ -254,7 +256,11 @@ def _select_cycle(analysis: TransactionAnalysis, violations: list[str]) -> Cycle
 
 
 def _find_stale_reader(analysis: TransactionAnalysis, cycle: Cycle | None, txns: list[int]) -> int:
-    """Returns the transaction among `txns` that missed a write: the source of an rw edge, or else the last one."""
+    """Chooses the transaction among `txns` that the report blames, preferably one that read an outdated value.
+
+    That is the source of an rw edge in the cycle, since it missed the write of the edge's target. If there is no such
+    transaction, the last one in `txns` is returned.
+    """
     if analysis.refutation and analysis.refutation.proof:
         cycle = analysis.refutation.proof[0].cycle
     if cycle:

@@ -25,7 +25,8 @@ SERIALIZABLE_BY_SUFFIX = {"": "serializable", PROCESS_SUFFIX: "strong-session-se
 """The models that forbid every cycle, by the kind of edges that they add to the dependencies."""
 CYCLE_KINDS = ("G0", "G1c", "G-single", "G-nonadjacent", "G2-item")
 
-# The next anomalies are searched for (in `visibility_anomalies.py`) only if no dependency cycle decides the verdict.
+# The following anomalies are not found by the cycle search, but by a separate one in `visibility_anomalies.py`.
+# That search runs only if the dependency cycles have not already decided the verdict.
 OBSERVED_TXN_VANISHES = "observed-transaction-vanishes"
 FRACTURED_READ = "fractured-read"
 G_MONOTONIC = "G-monotonic"
@@ -118,12 +119,13 @@ _IMPLIED_ANOMALIES: dict[str, tuple[str, ...]] = {
     "G0": ("G1c",),
     "G-single": ("G-nonadjacent",),
     "G-nonadjacent": ("G2-item",),
-    # If two reads of a list disagree on its order, one of them saw a state that was never committed.
+    # Reads such as [1, 2] and [2, 1] cannot both show a committed state, so one counts as an aborted read (G1a).
     "incompatible-order": ("G1a",),
     "dirty-update": ("G1a",),
     "future-read": ("G1c",),  # A transaction that reads its own later write depends on itself.
     "lost-update": ("G2-item",),
-    # A lost write looks like reads that stay stale forever, so it violates only the models with real-time order.
+    # A lost write is indistinguishable from a write that all later reads were too stale to see.
+    # Only consistency models with real-time order forbid stale reads, so only they forbid a lost write.
     LOST_WRITE: ("G-single-realtime",),
 }
 """Maps an anomaly to those that it implies. A model that forbids an implied anomaly also forbids the original one.
@@ -148,12 +150,12 @@ The checker confirms such a model only by confirming the stronger one.
 
 
 class OrderQuery(NamedTuple):
-    """Tells the search for a version order which dependency cycles to avoid.
+    """Describes which dependency cycles a consistency model forbids, for the search for a valid order of the writes.
 
-    Cycles of `cycle_kind` and of more severe kinds are forbidden. `cycle_kind` is None if the version order does not
-    matter. `suffix` is "-process" or "-realtime" if those edges count too.
+    Cycles of `cycle_kind` and of more severe kinds are forbidden. `cycle_kind` is None if the model's verdict does not
+    depend on the order of the writes. `suffix` is "-process" or "-realtime" if a cycle may also use such edges.
 
-    `stronger_model` is set if the requested consistency model is checked indirectly, by checking that stronger model.
+    Some models cannot be checked directly. For them, `stronger_model` names a stricter model that is checked instead.
     """
 
     cycle_kind: str | None
@@ -190,10 +192,10 @@ def model_forbids_anomaly(model: str, anomaly: str) -> bool:
 
 
 def classify_models_by_anomalies(anomalies: Iterable[str]) -> Mapping[str, list[str]]:
-    """Works out which consistency models a history with these anomalies violates.
+    """Works out which consistency models a history with these anomalies violates, and which may still hold.
 
-    The result has three lists. `all_not` has all violated models, and `not` has only the weakest of them. `may_hold`
-    has the strongest models that are not violated.
+    The result has three lists of models. Under the key "all_not" are all violated ones, and under "not" only the
+    weakest of those. Under "may_hold" are the strongest models that these anomalies do not violate.
     """
     ruled_out, weakest_ruled_out, strongest_remaining = _classify_models(frozenset(anomalies))
     return {"not": list(weakest_ruled_out), "all_not": list(ruled_out), "may_hold": list(strongest_remaining)}

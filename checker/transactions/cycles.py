@@ -144,7 +144,7 @@ def find_cycles(graph: DependencyGraph, committed: Ints, report: CycleReport, me
             _search_components_for_cycles(graph, list(_PATTERNS), 0, report, meter)
     realtime_kinds = _kinds_closed_by_real_time(graph, _kinds_without_cycle(graph, 0))
     # A process runs one transaction at a time, so process order is a subset of real-time order.
-    # If real-time edges create no cycle, process edges cannot create one either.
+    # So if adding real-time edges creates no new kind of cycle, adding process edges cannot create one either.
     if not realtime_kinds:
         return
     _charge_budget_for_graph_pass(meter, graph)
@@ -166,13 +166,14 @@ def _charge_budget_for_graph_pass(meter: BudgetMeter, graph: CsrGraph) -> None:
 
 
 def _kinds_without_cycle(graph: DependencyGraph, extra_edges: int) -> list[str]:
-    """Returns the kinds of cycles (G0, G1c, ...) that the dependency graph does not contain yet.
+    """Returns the kinds of cycles (G0, G1c, ...) that do not occur in the dependency graph.
 
-    More edges, such as real-time edges, could still create them. The edge types in the bit mask `extra_edges` count
-    here in addition to ww, wr and rw.
+    The caller then tests whether these appear once process or real-time edges are added. The edge types in the bit mask
+    `extra_edges` count here in addition to ww, wr and rw.
 
-    Each kind is decided in linear time, from strongly connected components. G-nonadjacent uses the components of
-    `_build_nonadjacent_rw_graph`. That graph also covers G-single, because a single rw edge is not adjacent to itself.
+    Each test takes linear time, because it only asks whether some graph is acyclic. For G-nonadjacent, that graph is
+    the one from `_build_nonadjacent_rw_graph`. The same test rules out G-single, because a cycle with a single rw edge
+    has no two rw edges in a row either.
     """
     if graph.is_acyclic(_DEPENDENCIES | extra_edges):
         return list(_PATTERNS)
@@ -206,27 +207,30 @@ def _build_nonadjacent_rw_graph(graph: CsrGraph, extra_edges: int) -> CsrGraph:
 
 
 def _kinds_closed_by_real_time(graph: DependencyGraph, candidates: list[str]) -> list[str]:
-    """Returns the anomalies among `candidates` for which a cycle exists once it may include one real-time edge."""
+    """Returns those kinds of cycles in `candidates` that occur if a cycle may also use one real-time edge."""
 
     def has_path_to_the_past(kind: str) -> bool:
         starts, _ = _find_realtime_starts(graph, kind)
         return len(starts) > 0
 
-    # The last candidate allows the most edge types. Usually even it has no cycle, and then the others have none either.
+    # The last candidate is the most general kind of cycle, so test it first.
+    # Usually even that kind is absent, and then all the others are absent too.
     if not candidates or not has_path_to_the_past(candidates[-1]):
         return []
     kinds = {kind for kind in candidates if kind != "G-nonadjacent" and has_path_to_the_past(kind)}
-    # A G0, G1c or G-single cycle also satisfies the G-nonadjacent test. Finding one saves that expensive search.
+    # The G-nonadjacent test accepts any cycle without two rw edges in a row, including G0, G1c and G-single.
+    # So if one of those was found, the expensive test would succeed and is skipped.
     if "G-nonadjacent" in candidates and (kinds & {"G0", "G1c", "G-single"} or has_path_to_the_past("G-nonadjacent")):
         kinds.add("G-nonadjacent")
     return [kind for kind in candidates if kind in kinds]
 
 
 def _find_realtime_starts(graph: DependencyGraph, kind: str) -> tuple[Ints, Ints]:
-    """Finds the transactions that lie on a dependency cycle with one real-time edge, just after that edge.
+    """Finds the transactions at which a cycle with one real-time edge can start.
 
-    From such a transaction T, a path of dependencies leads to a transaction that returned before T began. The path uses
-    only the edge types that the anomaly `kind` allows.
+    A transaction T qualifies if a path of dependencies leads from T to a transaction that returned before T began. The
+    real-time edge from there back to T closes the cycle. The path may use only the edge types that the anomaly `kind`
+    allows.
 
     Returns two arrays: these transactions, and for each the earliest completion (event index) that its paths reach.
     """
@@ -247,7 +251,8 @@ def _find_realtime_starts(graph: DependencyGraph, kind: str) -> tuple[Ints, Ints
         numba_kernels.find_earliest_reachable_completions, columns, order, base_edges, earliest, earliest_via_rw
     )
     if kind == "G-single":
-        # Run the loop again: `earliest_via_rw` is computed from `earliest`, which is complete only after one run.
+        # G-single needs the result for paths with one rw edge. It builds on `earliest`, for paths with none.
+        # `earliest` is complete only after the first run, so a second run is needed.
         run_interpreted_or_compiled(
             numba_kernels.find_earliest_reachable_completions, columns, order, base_edges, earliest, earliest_via_rw
         )
@@ -313,12 +318,12 @@ class _ComponentSearch:
     def find_shortest_cycle(self, kind: str) -> Cycle | None:
         """Returns a shortest cycle of this kind, or None if the search finds none.
 
-        Searching from every edge would take quadratic time, and one stale read can make the component huge. It joins
-        all transactions since the write that it missed.
+        A search from every edge would take quadratic time, which is too slow in a large component. And components do
+        get large: one stale read pulls in all transactions between the write that it missed and itself.
 
-        So the search runs in rounds with more and more start edges, beginning with the edges that point furthest back
-        in time. After each round its start edges are removed, since all cycles through them have been considered. The
-        next round starts only from edges that still lie on a cycle.
+        So the search runs in rounds, each from more start edges than the last, beginning with the edges that point
+        furthest back in time. After a round, all cycles through its start edges have been considered, so these edges
+        are removed. The next round starts only from edges that still lie on a cycle.
         """
         subgraph = self.subgraph
         pattern = _PATTERNS[kind]
@@ -327,9 +332,9 @@ class _ComponentSearch:
         starts = np.flatnonzero(subgraph.kind == pattern.first_edge)
         component, starts = _keep_edges_on_cycles(subgraph, mask, starts)
         round_size = len(starts)
-        # Most searches work in rounds, and delete the start edges that they have tried.
-        # The G2-item search cannot do so.
-        # A G2-item cycle has two rw edges in a row, and an rw edge that failed as the first may be needed elsewhere.
+        # With many start edges, search in rounds, and delete each round's start edges from the graph afterwards.
+        # The search for G2-item (LEADING_RW) must not delete edges, because it looks for two rw edges in a row.
+        # An rw edge that failed as the first of the two may still be needed elsewhere in another cycle.
         if round_size > _MAX_STARTS_IN_ONE_ROUND and rule.mode != LEADING_RW:
             time_advance = self.invoked[subgraph.target[starts]] - self.invoked[subgraph.source[starts]]
             starts = starts[np.argsort(time_advance, kind="stable")]
@@ -374,7 +379,7 @@ class _ComponentSearch:
         rule = PathRule(BASE_ONLY, mask, initial_state=0, accepting_states=0b01)
         path, _ = self._find_return_path(start, np.zeros(self.subgraph.node_count, np.int32), rule, _MAX_EDGE_VISITS)
         cycle = self._build_cycle([int(start[0]), *path])
-        # `_build_cycle` rejects only paths that visit a node twice, and a plain shortest path never does.
+        # `_build_cycle` returns None only for a path that visits a node twice. This shortest path cannot do that.
         assert cycle is not None
         return cycle
 
@@ -487,7 +492,7 @@ def _find_realtime_cycle(graph: DependencyGraph, kind: str, report: CycleReport,
     if any(f"{more_severe}-realtime" in report.counts for more_severe in _IMPLIED_BY.get(kind, ())):
         return
     if kind in {"G-nonadjacent", "G2-item"} and {"G0-realtime", "G1c-realtime"} & report.counts.keys():
-        # Skip the search, because it might only find the G0 or G1c cycle again that was already reported.
+        # The search for this more general kind might only find the G0 or G1c cycle again, so it is skipped.
         return
     _charge_budget_for_graph_pass(meter, graph)
     all_starts, returned = _find_realtime_starts(graph, kind)
@@ -503,7 +508,8 @@ def _find_realtime_cycle(graph: DependencyGraph, kind: str, report: CycleReport,
     )
     path_steps = _edges_to_steps(graph, path)
     steps = (*path_steps, CycleStep(path_steps[-1].target, path_steps[0].source, REALTIME))
-    # Count cycles that overlap in time only once, because they share a strongly connected component.
+    # Cycles whose time spans overlap lie in the same strongly connected component, and the report counts components.
+    # So the count is the number of time spans that remain after merging the overlapping ones.
     report.add(Cycle(classify_cycle(steps), steps), _count_merged_intervals(returned, invoked))
 
 

@@ -59,7 +59,11 @@ def cycle_to_json(cycle: Cycle, findings: Findings) -> list[dict[str, str]]:
 
 
 def rotate_cycle_for_display(cycle: Cycle) -> tuple[CycleStep, ...]:
-    """Rotates a cycle so that its most surprising step comes last, where it is presented as the contradiction."""
+    """Chooses where the explanation of a cycle starts, and returns the cycle's steps in that order.
+
+    The text presents the last step as the contradiction, so the most surprising step should come last. That is a
+    real-time edge if there is one, and otherwise a process, rw or wr edge, in this order of preference.
+    """
     steps = cycle.steps
     for kind in (REALTIME, PROCESS, RW, WR):
         for index, step in enumerate(steps):
@@ -131,7 +135,10 @@ def _find_overwriting_write(findings: Findings, step: CycleStep) -> int:
 
 
 def _find_preceding_write(findings: Findings, txn: int, later_write: int) -> int:
-    """Returns the transaction's last write of the same key that precedes `later_write` in the version order."""
+    """Returns the write of transaction `txn` that `later_write` came after, to explain a ww dependency.
+
+    If `txn` wrote the key several times, this is the last of its writes that took effect before `later_write`.
+    """
     writes = findings.table.find_mops(txn, WRITE, int(findings.table.key[later_write]))
     position = findings.append_position
     if position is None:

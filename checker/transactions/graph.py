@@ -49,7 +49,7 @@ class EdgeList:
 
         If there are many pairs, the edges pass through helper nodes, so that their number stays linear.
         """
-        # A transaction may occur several times in `targets`. Keep only its first occurrence.
+        # One edge per target transaction is enough, so keep only the first entry of each transaction in `targets`.
         distinct_targets = list(dict(reversed(targets)).items())[::-1]
         if len(sources) * len(distinct_targets) >= MIN_PAIRS_FOR_AUXILIARY_NODES:
             self._connect_through_auxiliary_nodes(sources, distinct_targets, kind)
@@ -75,7 +75,7 @@ class EdgeList:
         index_of_target = {target: index for index, (target, _) in enumerate(targets)}
         # The helper node with the number `prefix + i` has a path to each of `targets[:i]`, for 1 <= i <= size.
         prefix = self.node_count - 1
-        # Helper node `suffix + i` reaches the targets from index i on, for 0 <= i < size.
+        # The helper node with the number `suffix + i` has a path to each of `targets[i:]`, for 0 <= i < size.
         suffix = self.node_count + size
         self.node_count += 2 * size
         for index, (target, mop) in enumerate(targets):

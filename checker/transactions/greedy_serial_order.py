@@ -52,7 +52,8 @@ class GreedyScheduler:
         self._current_writer = [-1] * len(constraints.writers)
         self._pending_readers = [0] * len(constraints.writers)
         self._blocked_writers: list[list[int]] = [[] for _ in constraints.writers]
-        # Priority queues of the transactions to try next, as (estimated time, node). Entries may be outdated.
+        # Two heaps of the transactions to try next, as (estimated time, node). Entries may be outdated.
+        # A transaction is risky if its readers might be unable to run right after it, so it runs only if no other can.
         self._ready_heap: list[tuple[int, int]] = []
         self._risky_heap: list[tuple[int, int]] = []
 
@@ -90,7 +91,10 @@ class GreedyScheduler:
         return sorted(stuck_nodes, key=self._time_hints.__getitem__)
 
     def _block_on_pending_readers(self, node: int) -> bool:
-        """Postpones a transaction that would overwrite a value that others must still read. Returns True if so."""
+        """Postpones a transaction if it would overwrite a value that another transaction still has to read.
+
+        Returns True if the transaction was postponed.
+        """
         for key in self._keys_written[node]:
             if self._pending_readers[key] > self._keys_read[node].count(key):
                 self._blocked_writers[key].append(node)
@@ -98,10 +102,11 @@ class GreedyScheduler:
         return False
 
     def _find_delayed_readers(self, node: int) -> list[tuple[int, int]]:
-        """Finds the readers of this transaction's writes that may not be able to run right after it.
+        """Returns the transactions that read a write of `node`, but may be unable to run right after it.
 
-        A reader may be held up if it also waits for another transaction, or if it writes something itself. Returns
-        (key, reader) pairs.
+        Such a reader makes `node` a risky choice, because the key cannot be overwritten until the reader has run. A
+        reader may be held up if it also waits for another transaction, or if it writes something itself. The result is
+        a list of (key, reader) pairs.
         """
         return [
             (key, reader)
@@ -111,10 +116,10 @@ class GreedyScheduler:
         ]
 
     def _defer_to_other_writers(self, node: int) -> bool:
-        """Postpones a transaction until other writers of the same keys have run, where that is necessary.
+        """Postpones a transaction T if another writer of the same key has to run first. Returns True if it did so.
 
-        Suppose that R reads the value of x that this transaction writes, and that W also writes x and must precede R. W
-        cannot run in between, so it has to run before this transaction. Returns True if there is such a W.
+        Suppose that T writes x, that R reads this value, and that W also writes x and must run before R. If W ran
+        between T and R, then R would read the value of W instead. So W has to run before T.
         """
         writers = set()
         for key, reader in self._find_delayed_readers(node):
@@ -149,8 +154,8 @@ class GreedyScheduler:
         self._has_run[node] = True
         for key in self._keys_read[node]:
             self._pending_readers[key] -= 1
-            # Writers wait for all readers of the key.
-            # Wake them when one reader is left, since it may be a writer itself.
+            # A writer of this key is blocked until all other readers of the current value have run.
+            # Retry the blocked writers as soon as one reader is left, because that reader may be one of these writers.
             if self._pending_readers[key] <= 1:
                 self._mark_ready(self._blocked_writers[key])
                 self._blocked_writers[key] = []
@@ -162,7 +167,8 @@ class GreedyScheduler:
             if not self._pending_predecessors[successor]:
                 heappush(self._ready_heap, (self._time_hints[successor], successor))
             elif self._pending_predecessors[successor] == 1:
-                # This transaction now waits for only one other. So retry the writers that were postponed because of it.
+                # `successor` now waits for only one more transaction, so it may be able to run right after that one.
+                # If that one was put off as risky because `successor` reads its write, it is worth trying again.
                 self._mark_ready([other for other in self._predecessors[successor] if self._is_risky[other]])
 
     def _mark_ready(self, nodes: list[int]) -> None:

@@ -60,8 +60,8 @@ class Findings:
         self.table = table
         self.edges = EdgeList(len(table.operations))
         self.anomalies: dict[str, Anomaly] = {}
-        # A mask of the committed transactions.
-        # An indeterminate transaction is added later if one of its writes was read.
+        # True for each transaction that is known to have committed.
+        # An indeterminate transaction starts as False, and becomes True if some read turns out to have seen its writes.
         self.committed: Ints = table.status == COMMITTED
         # For list-append histories only: the index of each append in the version order, or -1 if it was never read.
         self.append_position: Ints | None = None
@@ -101,5 +101,5 @@ class Findings:
             anomaly.examples.append(example)
 
     def add_bad_read(self, kind: str, read: int, problem: str, *other_txns: int) -> None:
-        """Records one anomalous read; see `make_anomalous_read_example`."""
+        """Records an anomaly of type `kind` for a read that returned a wrong value. `problem` says what is wrong."""
         self.add_anomalies(kind, 1, [make_anomalous_read_example(self.table, read, problem, *other_txns)])

@@ -45,7 +45,7 @@ def run_interpreted_or_compiled(kernel: Callable[..., int], *arguments: Any) -> 
     Each argument is a number, an array, or a named tuple of those. The kernel may modify the arrays in place.
     """
     if sum(map(len, _find_arrays_in_arguments(arguments))) >= _THRESHOLD_STACK[-1]:
-        # Imported here because most histories are short, and checking one takes less time than importing numba.
+        # Import numba only for a large input: checking a typical short history takes less time than this import.
         from ..search.numba_helpers import jit_compile_with_callees
 
         return int(jit_compile_with_callees(cast("FunctionType", kernel))(*arguments))

@@ -74,7 +74,8 @@ class ListVersions:
         columns = table.kind, table.key, table.start, table.length, table.elements
         run_interpreted_or_compiled(numba_kernels.find_prefix_mismatches, *columns, self.longest_read, self.mismatch)
         self.is_consistent[table.key[self.mismatch >= 0]] = False
-        # Detect duplicate elements. `position` stores one position per append, so a second occurrence differs from it.
+        # A key is inconsistent if its longest read contains an element twice.
+        # `position` remembers only one place per append, so the element's other place does not match it.
         positions = np.flatnonzero(self.writer >= 0)
         duplicates = positions[self.position[self.writer[positions]] != positions]
         self.is_consistent[self.key[duplicates]] = False
@@ -197,8 +198,9 @@ def _report_lost_updates(findings: Findings, versions: ListVersions, prior_read:
     table = findings.table
     is_update = (prior_read >= 0) & (table.status[table.txn] == COMMITTED) & versions.is_consistent[table.key]
     updates = np.flatnonzero(is_update)
-    # Give each version of each key a distinct number.
-    # A list of n elements has n + 1 versions, counting the empty list. Adding the key's index makes room for that.
+    # Number the versions of all lists, so that two updates get the same number exactly if they read the same version.
+    # A version is identified by its key and its length, and `first[key] + length` is almost unique.
+    # But a list of n elements has n + 1 versions, counting the empty one, so each key is shifted by one more.
     version_read = versions.first[table.key] + table.key + table.length[prior_read]
     updates = updates[np.argsort(version_read[updates], kind="stable")]
     sorted_versions = version_read[updates]
@@ -210,9 +212,10 @@ def _report_lost_updates(findings: Findings, versions: ListVersions, prior_read:
 def _lost_update_examples(
     table: TransactionTable, updates: Ints, conflicts: Ints, prior_read: Ints
 ) -> Iterator[AnomalyExample]:
-    """Yields an example of a lost update for each version that several transactions read and then appended to.
+    """Yields an example of a lost update for each version of a list that several transactions read and appended to.
 
-    For each i in `conflicts`, updates i and i + 1 read the same version.
+    `updates` holds the appends, sorted by the version that their transaction had read. `conflicts` holds each index i
+    at which `updates[i]` and `updates[i + 1]` follow a read of the same version.
     """
     previous = -2
     for index in conflicts:
@@ -390,7 +393,7 @@ def _add_observed_edges(findings: Findings, versions: ListVersions) -> None:
     _add_read_dependencies(findings, reads, last_appends)
 
     # An rw edge leads from a read to the first committed append that the read did not see.
-    # Skip a read whose last element came from its own transaction: a ww edge already links the two transactions.
+    # If the read ends with its own transaction's append, the ww edge from that append has the same target. Skip it.
     overwrites = next_committed[read_ends]
     reads_own_append = (last_appends >= 0) & (table.txn[last_appends] == table.txn[reads])
     has_rw_edge = (overwrites < versions.first[table.key[reads] + 1]) & ~reads_own_append
@@ -417,12 +420,13 @@ def _add_edges_of_inconsistent_keys(findings: Findings, versions: ListVersions, 
 
 
 def _add_unread_append_edges(findings: Findings, versions: ListVersions) -> None:
-    """Adds the dependency edges for the appends that no read saw.
+    """Adds the dependency edges for the appends whose elements no read returned.
 
-    Such an append comes after the last element that was read (ww edge), and after the longest reads (rw edge).
+    Such an append took effect after the last element that was read, so it gets a ww edge from that element's writer.
+    The longest reads of the key missed it, so it gets an rw edge from each of them.
 
-    Strictly, a read has an rw edge only to the first unseen append, but it is unknown which one that is. So all of them
-    get an rw edge. This creates no false cycle, because the read precedes the others too.
+    By definition, a read has an rw edge only to the first append that it missed. It is unknown which one came first, so
+    all of them get the edge. This creates no false cycle, because the read really does precede them all.
     """
     table = findings.table
     appends = np.flatnonzero(_is_unread_append(findings, versions) & versions.is_consistent[table.key])
@@ -454,10 +458,11 @@ def _group_by_key(table: TransactionTable, mops: Ints) -> dict[int, list[tuple[i
 
 
 def _add_assumed_edges(findings: Findings, versions: ListVersions, assumed_order: VersionOrder) -> list[WriteOrder]:
-    """Adds ww edges between the appends that no read saw, following `assumed_order`. Returns the ordered pairs.
+    """Adds ww edges between appends that no read saw, where an assumption about the store reveals their order.
 
-    `assumed_order` comes from an assumption about the store, for example that each key is linearizable. If it
-    contradicts the reads of a key, that key is reported as cyclic and gets no such edges.
+    For example, if each key is assumed to be linearizable, appends take effect in real-time order. `assumed_order`
+    holds the resulting order. If it contradicts the reads of a key, that is reported as the anomaly "cyclic-versions",
+    and the key gets no such edges. Returns the pairs of appends that were ordered.
     """
     table = findings.table
     unread_appends: dict[tuple[int, int], int] = {}
@@ -504,7 +509,10 @@ def _merge_with_observed_order(
 
 
 def _has_unordered_appends(findings: Findings, versions: ListVersions) -> bool:
-    """Checks whether several transactions appended unread elements to one key, so that their order is unknown."""
+    """Checks whether the order of some appends is unknown.
+
+    That is the case if two transactions appended to the same key, and no read returned either element.
+    """
     table = findings.table
     is_unread = _is_unread_append(findings, versions)
     key_txn_pairs = np.unique(table.key[is_unread].astype(np.int64) << 32 | table.txn[is_unread])

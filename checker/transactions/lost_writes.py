@@ -71,10 +71,11 @@ def _find_missing_write(operations: list[Op], read: Op, *, of_lists: bool) -> Op
 
 
 def _find_external_reads_and_writes(table: TransactionTable, *, of_lists: bool) -> tuple[Ints, Ints]:
-    """Returns the indices of the reads and of the writes through which transactions interact with each other.
+    """Returns the indices of the reads and of the writes that matter outside their own transaction.
 
-    The writes are all appends to a list, or each transaction's last write of a register. The reads belong to committed
-    transactions, and come before the transaction's first such write of that key.
+    A write matters if others can see it. That holds for every append to a list, but only for a transaction's last write
+    of a register. A read matters if its transaction committed, and it comes before that transaction's first such write
+    of the key.
     """
     txn_key_pairs = table.txn.astype(np.int64) << 32 | table.key
     writes = np.flatnonzero(table.kind == WRITE)
@@ -127,8 +128,8 @@ def _find_lists_with_possible_loss(table: TransactionTable, reads: Ints, appends
 def _find_registers_with_possible_loss(table: TransactionTable, reads: Ints, writes: Ints) -> Ints:
     """Returns the register keys that may have lost a write. This is a cheap filter before the exact check.
 
-    A key qualifies if it was read at least twice after all its writes had returned. `find_worst_violation` reports no
-    lost write with less evidence.
+    The exact check (`find_worst_violation`) calls a write lost only if at least two later reads missed it. So a key
+    qualifies only if it was read at least twice after all its writes had returned.
     """
     last_return = np.full(len(table.keys), -1, np.int64)
     np.maximum.at(last_return, table.key[writes], table.returned[table.txn[writes]])
@@ -143,7 +144,8 @@ def _split_by_key(table: TransactionTable, mops: Ints, *, of_lists: bool) -> dic
     """
     operations_by_key: dict[int, list[Op]] = {}
     write_function = "append" if of_lists else "write"
-    # Multiply the event indices by `scale`, so that each micro-operation of a transaction can have its own index.
+    # The reads and writes of one transaction become separate operations, which need distinct event indices.
+    # Multiplying all indices by `scale` makes room for them.
     scale = int(np.diff(table.first_mop).max(initial=0)) + 1
     for mop, txn in zip(mops.tolist(), table.txn[mops].tolist(), strict=True):
         function = "read"

@@ -19,16 +19,18 @@ WW = 1
 WR = 2
 RW = 4
 PROCESS = 8
-# Marks an edge that leaves a helper node. It only continues the dependency that entered that node.
+# A dependency between many transactions is stored as a path through helper nodes, to save edges.
+# The first edge of such a path has the kind of the dependency, and its other edges have the kind AUXILIARY.
 AUXILIARY = 16
 REALTIME = 32
 
-# The path search has four modes, which limit the rw (anti-dependency) edges on a path.
-# To enforce the limit, the search keeps one flag per path.
+# Anomalies differ in how many rw (anti-dependency) edges their cycle has, so the path search has four modes.
+# Each path carries one flag, also called its state, with which the mode keeps track of the rw edges so far.
 BASE_ONLY = 0  # A path may use only the edge types in the bit mask `PathRule.base_edges`, such as ww and wr.
-SINGLE_RW = 1  # A path may also use at most one rw edge. Its flag records that it has used one.
-NONADJACENT_RW = 2  # Paths may also use rw edges, but not two in a row. The state bit is set after an rw edge.
-LEADING_RW = 3  # A path must start with an rw edge. Its flag records that it has taken that first edge.
+SINGLE_RW = 1  # A path may also use one rw edge, but no second one. The flag is set once the path has used it.
+# A path may also use rw edges, but not two in a row. The flag is set if its last edge was an rw edge.
+NONADJACENT_RW = 2
+LEADING_RW = 3  # A path must start with an rw edge. The flag is set once the path has taken that first edge.
 
 # These constants are indices into `SearchBuffers.counters`.
 EDGES_LEFT = 0  # How many more edges the search may examine.
@@ -84,8 +86,10 @@ class GraphColumns(NamedTuple):
 class PathRule(NamedTuple):
     """Restricts which edges a path search may follow, so that it finds only one kind of anomaly.
 
-    `base_edges` is a mask of the kinds of edges that may always be taken. Each path carries a state, 0 or 1, that
-    tracks its use of rw edges. Bit s of `accepting_states` is set if a path may end in state s.
+    `base_edges` is a bit mask of the kinds of edges that may always be taken, and `mode` limits the rw edges. To
+    enforce that limit, each path carries a flag (its state), which starts as `initial_state`. For SINGLE_RW, for
+    example, the flag is 1 once the path has used its rw edge. `accepting_states` says with which flag a path may end:
+    0b01 for 0, 0b10 for 1, and 0b11 for either.
     """
 
     mode: int
@@ -329,11 +333,12 @@ def find_shortest_path(
 ) -> int:
     """Finds a shortest path in the dependency graph, and returns its number of edges, or 0 if there is none.
 
-    The edges are stored in `buffers.path`, last edge first.
+    There is one breadth-first search for each i. It starts at `starts[i]` and stays within that node's strongly
+    connected component. It ends at `goals[i]`, or at any transaction that returned before the event index `limits[i]`.
+    It is abandoned once it cannot beat the shortest path so far.
 
-    Searches breadth first from each `starts[i]`, within its component, for `goals[i]` or for any transaction that
-    returned before `limits[i]`. A search stops when it can no longer beat the best path so far. The queues hold
-    entries of the form `2 * node + state`.
+    The edges of the shortest path are stored in `buffers.path`, last edge first. A queue entry is `2 * node + state`,
+    where `state` is the path's flag for rw edges (see `PathRule`).
     """
     visited, parent, parent_edge, queue, next_queue, path, counters = buffers
     txn_count = len(graph.returned)
@@ -371,7 +376,8 @@ def find_shortest_path(
                     if is_end and rule.accepting_states >> state & 1:
                         end = successor
                         break
-                    # Helper nodes are not transactions, so their edges do not count towards the length.
+                    # A path's length counts dependencies, and an edge out of a helper node only continues one.
+                    # So its target joins the current level of the search instead of the next.
                     if node >= txn_count:
                         queue[queue_size] = successor
                         queue_size += 1

@@ -160,8 +160,9 @@ def _add_dependency_edges(
 ) -> None:
     """Adds a wr edge for each read, and the ww and rw edges that follow from the known order of the writes.
 
-    Suppose that T2 reads a value of T1 and then overwrites it. This gives a wr edge but no ww edge. The wr edge already
-    orders the two transactions. And a consistency model that allows cycles of wr edges does not order these writes.
+    If T2 reads a value of T1 and then overwrites it, only a wr edge is added, and no ww edge. For most consistency
+    models a ww edge would add nothing, since the wr edge already puts T1 first. For a model that allows cycles of wr
+    edges it would be wrong, since there the read does not prove that the write of T1 came first.
     """
     edges = findings.edges
     txn = mops.txn
@@ -199,7 +200,8 @@ def _add_dependency_edges(
                 if order is assumed_order:
                     edges.add_all_pairs(find_writers(key, [earlier_value]), later_writers, numba_kernels.WW)
                 edges.add_all_pairs(readers.get((key, earlier_value), ()), later_writers, numba_kernels.RW)
-        # A read of the initial value precedes every write. Edges to the earliest known writes imply the rest.
+        # A read of the initial value missed every write of the key, so it precedes them all.
+        # Its rw edges go only to the writes with no known predecessor, because the other writes follow those.
         first_writers = [
             (txn[write], write) for value, write in write_by_value.items() if value not in values_with_predecessor
         ]

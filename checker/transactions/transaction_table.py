@@ -157,7 +157,8 @@ class _IntegerEncoder:
             codes = np.array(values, np.int64)
         except OverflowError:
             raise _NotAnIntegerError from None
-        if np.count_nonzero(codes == NIL) != nil_count:  # An integer in the history collides with the code of nil.
+        # NIL is the integer that stands for nil. If the history contains that very integer, the two would be confused.
+        if np.count_nonzero(codes == NIL) != nil_count:
             raise _NotAnIntegerError
         return codes
 
@@ -376,15 +377,17 @@ def _parse_micro_operations(
 def _store_revisions(
     table: TransactionTable, key_codes: dict[Hashable, int], encoder: _Encoder, revisions: list[_ReportedRevision]
 ) -> None:
-    """Records in `table.revisions` the revision number that the store reported for each value, as etcd does.
+    """Records the revision number that a store such as etcd reported with each value, in `table.revisions`.
 
-    Raises `HistoryError` if one value of a key was reported with two different revisions.
+    Revisions reveal the order in which the values of a key were written. Raises `HistoryError` if one value of a key
+    was reported with two different revisions.
     """
     for txn, key, value, revision in revisions:
         if len(table.length) and isinstance(value, list | tuple):
             value = value[-1] if value else None
         key_code = key_codes.get(freeze(key))
-        if key_code is None:  # Only uncommitted transactions read this key, and the table omits their reads.
+        # A key is missing from the table if only uncommitted transactions read it. Its revision is not needed.
+        if key_code is None:
             continue
         value_code = int(encoder.encode([value])[0])
         if value_code == NIL:

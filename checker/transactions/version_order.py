@@ -51,10 +51,13 @@ def _order_by_revision(table: TransactionTable) -> Iterator[tuple[int, int, int]
 
 
 def _order_by_real_time(findings: Findings) -> Iterator[tuple[int, int, int]]:
-    """Yields (key, earlier value, later value) for transactions on the same key that do not overlap in time.
+    """Derives the order of each key's values from real time, and yields it as (key, earlier value, later value).
 
-    To avoid a quadratic number of pairs, each key keeps a frontier: the completed transactions that no other completed
-    transaction follows. The frontier is never larger than the number of concurrent transactions.
+    If T1 returned before T2 began, the last value of a key that T1 read or wrote precedes the first one of T2.
+
+    Yielding all such pairs would be quadratic. So T2 is paired only with the frontier of the key: the completed
+    transactions after whose return no other completed one began. The other pairs follow by transitivity. The frontier
+    is never larger than the number of concurrent transactions.
     """
     table = findings.table
     committed = findings.committed
@@ -83,12 +86,12 @@ def _order_by_real_time(findings: Findings) -> Iterator[tuple[int, int, int]]:
 
 
 def report_cyclic_versions(findings: Findings, order: VersionOrder) -> set[int]:
-    """Reports each cycle in a version order as an anomaly, and returns the affected keys.
+    """Reports an anomaly wherever `order` contradicts itself, as in "1 was written before 2, and 2 before 1".
 
-    No dependencies can be inferred from the order of those keys.
+    Returns the keys with such a cycle. Their order is meaningless, so no dependencies may be inferred from it.
     """
     cycles = _find_version_cycles(findings.table, order)
-    # The initial value must come first. So a value that is ordered before it also counts as a cycle.
+    # The initial value precedes all others. So if `order` puts a value before it, those two values form a cycle too.
     before_initial = []
     for key, successors in order.items():
         before_initial += [(key, value) for value, later_values in successors.items() if NIL in later_values]

@@ -158,10 +158,11 @@ class OrderConstraints:
                 readers.setdefault(self._commit_node[read.writer], []).append(self._begin_node[read.reader])
 
     def _add_write_locks(self) -> None:
-        """Forbids two transactions that write the same key to overlap, as snapshot isolation requires.
+        """Adds the rule of snapshot isolation that two transactions which write the same key must not overlap.
 
-        For each key, an artificial second key acts as a lock. A transaction writes the lock when it begins, and must
-        read its own value back when it commits.
+        The rule is expressed with ordinary reads and writes of one artificial key per real key. A transaction writes
+        the artificial key when it begins, and must read its own value back when it commits. That fails exactly if
+        another writer of the real key began in between.
         """
         for writers in self.writers.copy():
             commit_nodes = writers[1:]  # `writers[0]` is no real transaction: it stands for the key's initial value.
@@ -209,7 +210,9 @@ class OrderConstraints:
             versions = sorted(
                 (first_return, writer) for writer, (first_return, _) in spans.items() if writer != INITIAL
             )
-            chain_base = len(self.time_hints) - 1  # Node `chain_base + i` is ordered after the first i versions.
+            # The loop adds a chain of helper nodes. Node `chain_base + i` comes after the writers of `versions[:i]`.
+            # So one edge from that node orders a transaction after all of those writers.
+            chain_base = len(self.time_hints) - 1
             for index, (first_return, writer) in enumerate(versions):
                 last_invocation = spans[writer][1]
                 earlier_count = bisect_left(versions, (last_invocation, INITIAL))
@@ -218,7 +221,8 @@ class OrderConstraints:
                 for _, other_writer in versions[index + 1 : earlier_count]:
                     self.edges.append((self._commit_node[other_writer], self._begin_node[writer]))
                     if spans[other_writer][1] > first_return:
-                        break  # The edges already form a cycle between these two values, so further edges add nothing.
+                        # Each of these two values must precede the other. That is a cycle, so more edges add nothing.
+                        break
                 self.time_hints.append(-1)
                 self.edges.append((self._commit_node[writer], chain_base + index + 1))
                 if index:

@@ -51,12 +51,12 @@ def find_transactions_without_valid_order(
 
 
 def _schedule_greedily(facts: OrderFacts, cycle_kind: str, suffix: str, meter: BudgetMeter) -> list[int]:
-    """Tries to find a serial order of the transactions greedily.
+    """Makes a quick attempt, without backtracking, to find a serial order of the transactions.
 
-    Returns [] on success, or else the ones that got stuck.
+    Returns [] on success. Otherwise it returns the transactions that the last attempt could not place.
 
-    Stricter consistency models are tried first, such as one with real-time order. Their solutions are valid too, and
-    may be easier to find. The stuck transactions come from the last attempt.
+    The first attempts use stricter rules than requested, such as real-time order. An order that obeys them obeys the
+    requested rules too, and the extra rules leave fewer wrong choices to make.
     """
     cycle_kinds = [G2_ITEM]
     if cycle_kind != G2_ITEM:
@@ -122,11 +122,12 @@ def has_valid_version_order(constraints: OrderConstraints, meter: BudgetMeter) -
         if not undecided:
             return True
         if constraints.needs_serial_order:
-            # In a serial order, later choices cannot invalidate a pair of writes that is already ordered.
-            # Skip such pairs.
+            # When the goal is a serial order, two writes that have been ordered need no further checks.
+            # So the branches below examine only the pairs of writes that are still undecided.
             pairs = undecided
         key, first, second = undecided[0]
-        for earlier, later in ((second, first), (first, second)):  # The branch pushed last is tried first.
+        # Try both orders of the two writes. The stack is last in, first out, so (first, second) is explored first.
+        for earlier, later in ((second, first), (first, second)):
             branch = order.copy()
             branch.order_writes(key, earlier, later)
             stack.append((branch, pairs))
@@ -164,12 +165,12 @@ class _PartialOrder:
         return clone
 
     def propagate(self, pairs: list[_WriterPair], meter: BudgetMeter) -> list[_WriterPair] | None:
-        """Orders each pair of writes for which only one order avoids a cycle, and repeats until nothing changes.
+        """Fixes the order of each pair of writes whose opposite order would create a cycle, until nothing changes.
 
-        Returns the pairs that could still go either way, or None if some pair has a cycle in both orders.
+        Returns the pairs that could still go either way, or None if some pair creates a cycle in both orders.
 
-        If the consistency model needs no serial order, a new edge can invalidate a pair that was already ordered. In
-        that case every round checks all pairs again.
+        When the goal is a serial order, a pair that has been fixed needs no further checks. For the other consistency
+        models, a later edge can still make that pair part of a forbidden cycle, so every round checks all pairs again.
         """
         node_count = len(self._descendants)
         while True:
@@ -210,7 +211,10 @@ class _PartialOrder:
         return has_changed
 
     def _add_edge(self, source: int, target: int) -> bool:
-        """Adds an edge and updates the closure. Returns False if the edge was already implied."""
+        """Records that the node `source` precedes the node `target`, and everything that follows by transitivity.
+
+        Returns False if that was already known.
+        """
         if source == target or self._descendants[source] >> target & 1:
             return False
         descendants = self._descendants[target] | 1 << target

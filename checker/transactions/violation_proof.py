@@ -37,15 +37,16 @@ class ProofStep(NamedTuple):
 class Refutation:
     """A proof that the transactions violate a consistency model, whatever the order of their writes was.
 
-    It is needed when the known dependencies alone contain no forbidden cycle.
+    Usually one dependency cycle proves a violation. But if the order of some writes is unknown, there may be no single
+    such cycle, although each possible order creates one. This class holds the argument for that case.
 
-    Every order of the writes has a cycle that is at least as severe as the anomaly `kind`. `proof` lists the steps of
-    the argument. It is empty if the argument would have to assume the orders of several pairs of writes at once.
+    Each of those cycles is at least as severe as the anomaly `kind`. `proof` lists the steps, each of which assumes an
+    order of two writes and shows the resulting cycle. It is empty if such simple steps are not enough.
     """
 
     def __init__(self, findings: Findings, facts: OrderFacts, consistency_model: str, meter: BudgetMeter) -> None:
         query = consistency_models.get_forbidden_cycle_kinds(consistency_model)
-        # This proof is built only for consistency models whose verdict depends on the order of the writes.
+        # `cycle_kind` is None only if the order of the writes is irrelevant, and then no such proof is ever requested.
         assert query.cycle_kind is not None
         core = minimize_transactions_without_valid_order(facts, query.cycle_kind, query.suffix, meter)
         self._findings = findings
@@ -146,7 +147,8 @@ def _drop_unused_lemmas(
 ) -> list[ProofStep]:
     """Shortens a proof by dropping the intermediate steps (lemmas) that its conclusion does not need.
 
-    A step can depend only on earlier steps. So any later lemma that `_orders_used_by` returns is ignored.
+    Starting from the final steps, this keeps each lemma that a kept step relies on. `_orders_used_by` may also name a
+    lemma that is proved only after the step. The step cannot have relied on that one, so it does not count.
     """
     steps = [*lemmas.values(), *final_steps]
     index_of_lemma = {order: index for index, order in enumerate(lemmas)}

@@ -144,7 +144,8 @@ class _ReadsFromGraph:
         for read, writer in self._iter_required_writes(rule):
             if read.source is None or self._is_list_append:
                 return self._missed_write_example(read, writer, rule)
-            # The read had to see the write of `writer`. It returned another value, so that value must be the newer one.
+            # The read had to see the write of `writer` or a newer one, and it returned the value of `read.source`.
+            # That is legal only if `writer` wrote first. Record this order; a cycle of such orders is a violation.
             predecessors.setdefault(read.source, set()).add(writer)
             reasons.setdefault((writer, read.source), read)
         for writer, source in pairwise(_find_cycle(predecessors)):
@@ -153,9 +154,10 @@ class _ReadsFromGraph:
         return None
 
     def _iter_required_writes(self, rule: _VisibilityRule) -> Iterator[tuple[_ObservedRead, int]]:
-        """Finds the writes that each read was required to see under `rule`, but did not return.
+        """Yields (read, writer) wherever `rule` requires a read to reflect a write whose value it did not return.
 
-        Yields (read, writing transaction) pairs.
+        For example, a transaction that has read y from W must also see the write of x by W. Such a pair is not a
+        violation yet, because the read may have returned an even newer value.
         """
         ancestors = self._compute_ancestors() if rule.is_transitive else {}
         for txn, reads in self._meter.iter_with_budget(self._reads_by_txn.items()):
@@ -183,7 +185,8 @@ class _ReadsFromGraph:
     def _compute_ancestors(self) -> dict[int, int]:
         """Returns, for each transaction, a bit set of the transactions that it read from, directly or not."""
         ancestors: dict[int, int] = {}
-        # The reads-from graph is acyclic here, because a cycle (G1c) would have been reported earlier.
+        # The topological sort would fail if transactions read from each other in a cycle.
+        # But such a cycle is the anomaly G1c, which would have been reported before this point.
         for txn in TopologicalSorter({txn: self._direct_sources(txn) for txn in self._reads_by_txn}).static_order():
             ancestors[txn] = 0
             for source in self._direct_sources(txn):
