@@ -209,7 +209,7 @@ def _reflow_help_text(text: str) -> str:
     """Prepares a help text for display.
 
     The lines of each paragraph are joined, so that the terminal can wrap them. In example commands, `splitbrain` is
-    replaced by the path that the user typed, such as `./splitbrain`.
+    replaced by the command that starts this copy from the current directory, such as `./splitbrain`.
     """
     text = re.sub(r"(?<=\S)\n(?=\S)", " ", text)
     return re.sub(r"\n+  splitbrain ", lambda _: f"\n  {escape(PROGRAM)} ", text)

@@ -55,7 +55,7 @@ class OperationRequest(msgspec.Struct, frozen=True):
     # `keys_hold_lists` is True for a transaction whose keys hold lists rather than single values.
     keys_hold_lists: bool = msgspec.field(default=False, name="lists")
     # Normally, if a node refuses a request or is unreachable, the client tries another node. If `stop_at_refusal` is
-    # set, it gives up instead. Tests of adapters use this to see how one particular node responds.
+    # set, it gives up instead. Tests of adapters use this to be sure that an update was not applied by such a retry.
     stop_at_refusal: bool = False
 
 
@@ -181,8 +181,8 @@ class Fault(msgspec.Struct, frozen=True):
     kind: str
     # Each target is a node id or a symbolic name such as "leader", which `harness/faults/targets.py` resolves.
     targets: tuple[str, ...]
-    # Every fault has `parameters["order"]`: the node ids, shuffled with the run's seed. A fault that has to choose
-    # among nodes takes them in this order, so that the same seed gives the same choice.
+    # Every fault has `parameters["order"]`: the node ids, usually shuffled with the run's seed. A fault that has to
+    # choose among nodes takes them in this order, so that the same seed gives the same choice.
     parameters: dict[str, Any]
     at: FaultTime
     until: FaultTime

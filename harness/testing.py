@@ -354,8 +354,8 @@ class ClusterUnderTest:
         """Waits until a read succeeds at a node that was just started.
 
         Does not wait if reads may rightly fail: while a fault is active, or while any node is down or has been stopped
-        at a file system call. The read is recorded in the history, but it uses a key that no test writes, so it cannot
-        cause a violation.
+        at a file system call. The read is recorded in the history. It uses a key that no test writes, unless the
+        workload has one fixed key.
         """
         __tracebackhide__ = True
         if self._active_faults or not all(observed.is_undisturbed for observed in self._observed_nodes.values()):

@@ -16,7 +16,7 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
 
 # After its last run, a campaign reduces new failures to minimal scenarios. It may spend about this fraction of its
-# running time on that, such as 6 more minutes after one hour.
+# running time on that. Each failure gets an equal share, within the two limits below.
 SHRINK_TIME_FRACTION = 0.1
 MIN_SECONDS_PER_GROUP = 5.0
 MAX_SECONDS_PER_GROUP = 60.0

@@ -139,7 +139,7 @@ def run_cli_command(
         if explain and not json:
             _print_request_traces(attempts)
         raise ClusterError("; ".join([str(error), *getattr(error, "__notes__", ())])) from error
-    # Before its first request, the client opens a session with the store. The user did not ask for that step, so
+    # Before its first write, the client opens a session with the store. The user did not ask for that step, so
     # --explain does not show it.
     attempts = [attempt for attempt in attempts if attempt.path != "/sessions"]
     if json:

@@ -93,8 +93,9 @@ def _print_pages_and_commands(record: RunResult) -> None:
     if (visualiser := page.with_name(VISUALISER_FILE)).is_file():
         print_lines_with_label("visualiser", str(visualiser))
     print_lines_with_label("again", record.command)
-    # A failing run also gets a `replay` command, which injects the recorded faults again. On real nodes, this matters
-    # for `--faults chaos`: it prefers faults that no run has tried yet, so the original command would choose others.
+    # A failing simulation also gets a `replay` command, which injects the recorded faults again. So does a failing run
+    # on real nodes with `--faults chaos`. Such a run prefers faults that no run has tried yet, so the original command
+    # would choose others.
     if (record.cluster == "sim" or record.coverage) and record.outcome == Outcome.VIOLATION and record.run:
         print_lines_with_label("replay", shlex.join([PROGRAM, "replay", relative_to_cwd(Path(record.run))]))
 

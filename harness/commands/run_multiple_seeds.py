@@ -34,9 +34,9 @@ def run_seeds_sequentially(
         elapsed_seconds = time.monotonic() - started
         if budget_seconds is not None and results and elapsed_seconds >= budget_seconds:
             break
-        # Writing an HTML report takes time away from testing, so most passing runs get none. The last run needs one,
-        # because its report shows which faults all runs together have tried. With a time budget, it can only be
-        # estimated which run will be the last.
+        # Writing an HTML report takes time away from testing, so with a time budget, most passing runs get none. The
+        # last run needs one, because its report shows which faults all runs together have tried. Which run will be the
+        # last can only be estimated.
         expected_seconds = elapsed_seconds / len(results) if results else plan.seconds
         expected_end = elapsed_seconds + RUN_DURATION_MARGIN * expected_seconds
         may_be_last = budget_seconds is None or seed == seeds[-1] or expected_end >= budget_seconds

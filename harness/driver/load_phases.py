@@ -137,8 +137,9 @@ def extend_run_until_pass_criteria_met(loop: LoopState) -> None:
 def _can_extend_run(loop: LoopState) -> bool:
     """Returns whether the run may last longer than planned.
 
-    It may not if the cluster has not served any operation since the last fault. The cluster must recover within a time
-    limit, and a longer run would give it extra time, which could hide a liveness violation.
+    It may not if the cluster has had time to elect a leader since the last fault, but has still served no operation.
+    The cluster must recover within a time limit, and a longer run would give it extra time, which could hide a liveness
+    violation.
     """
     if loop.end_ns >= loop.latest_end_ns or loop.should_stop_load():
         return False

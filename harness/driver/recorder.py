@@ -101,7 +101,7 @@ class FolderRecording:
 class MemoryRecording:
     """Records a run in memory instead of in files.
 
-    To save time, it does not record what the nodes report about themselves, such as elections.
+    To save time, it requests no extra node events. It gets only those that the loop needs anyway, such as elections.
     """
 
     event_kinds: frozenset[str] = frozenset()

@@ -107,8 +107,8 @@ def _generate_chaos_with_environment(plan: Plan) -> Scenario:
 def default_simulator_parameters(plan: Plan) -> Conditions:
     """Returns the default parameters of the simulated network, disks, clocks and nodes.
 
-    They are adjusted to the planned faults where necessary. For example, faults that target snapshots get a low limit
-    on the length of the Raft log, so that the nodes take snapshots at all.
+    They are adjusted to the planned faults where necessary. For example, with snapshot faults the nodes keep only a few
+    log entries after a snapshot, so that a lagging node needs the snapshot to catch up.
     """
     fault_types = set() if CHAOS in plan.faults else {parse_fault_type_from_name(name) for name in plan.faults}
     limits = msgspec.convert(SHORT_LOG_LIMITS, Limits) if SNAPSHOT.name in fault_types else Limits()
