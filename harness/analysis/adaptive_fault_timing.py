@@ -57,7 +57,7 @@ class FaultTiming:
         log, active = self._log, scheduler.active_faults
         if self._would_overlap_exclusive_fault(scheduler, unrecovered, now_ns):
             return True
-        # `planned_faults_end_ns` is set only if the run was extended with extra faults. Those faults are injected one
+        # `planned_faults_end_ns` is set once the run is being extended with extra faults. Those faults are injected one
         # at a time anyway, so they need no delay.
         if not self._paces_faults() or self._is_replay or log.planned_faults_end_ns:
             return False

@@ -63,7 +63,7 @@ class RunLog(msgspec.Struct):
     baseline_end_ns: int
     faults_end_ns: int
     # A run that has tested too little may be extended with extra faults, which moves `faults_end_ns`. This field then
-    # keeps the original value. It is 0 if the run was not extended.
+    # keeps the original value. Replays and shrinking also set it, to forbid an extension. Otherwise it is 0.
     planned_faults_end_ns: int = 0
     fault_types: tuple[str, ...] = ()  # A pass requires a fault of each of these types.
     # The fault types that `--faults chaos` has left out, because they do not work on this machine.

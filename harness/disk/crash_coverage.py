@@ -139,7 +139,7 @@ class PointRecord(msgspec.Struct, omit_defaults=True):
 
     # `tries` maps each way to crash the node, such as "kill before", to the number of such crashes at this call.
     tries: dict[str, int] = {}
-    # `miss_count` counts the faults that waited to crash a node at this call, which never came. Seeing it resets this.
+    # `miss_count` counts the crash attempts that waited in vain for this call. It is reset when a node makes the call.
     miss_count: int = msgspec.field(default=0, name="misses")
     seen_count: int = msgspec.field(default=0, name="passes")
     previous_point: str | None = msgspec.field(default=None, name="follows")

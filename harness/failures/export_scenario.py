@@ -103,8 +103,8 @@ def make_simulation_resemble_real_cluster(scenario: Scenario, cluster: str, faul
     """Returns a copy of the scenario that is simulated under conditions like those of a real cluster.
 
     The network is fast and keeps messages in order, and nodes are slow to start. Only the history and the nodes' event
-    logs are checked, because a real cluster offers nothing else. The nodes keep their Raft settings. `faults` must
-    already be translated with `translate_faults`.
+    logs are checked, because the harness cannot look into a real node's memory. The nodes keep their Raft settings.
+    `faults` must already be translated with `translate_faults`.
     """
     host = HostConditions(start=NODE_START_NS[cluster])
     conditions = Conditions(scenario.conditions.limits, NetworkConditions(), DiskConditions(), host)

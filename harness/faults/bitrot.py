@@ -160,7 +160,7 @@ def _run_real_bit_rot(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fau
 def _mark_files_durable(ctx: FaultContext, node: str) -> None:
     """Makes a change to a node's files durable, so that a later power cut does not undo it."""
     if ctx.optional_disks is not None:
-        # This call fails only where power cuts are impossible too. Nothing can undo the change there, so that is fine.
+        # This call fails on a machine that cannot track syncs. There are no power cuts there, so the error is ignored.
         with contextlib.suppress(HostError):
             ctx.disks.start_tracking_syncs(node)
 

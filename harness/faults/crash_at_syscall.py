@@ -91,7 +91,7 @@ class CrashSeries:
         self._is_pinned = "point" in self._parameters
         self._methods = list(CRASH_METHODS[self._kind])
         self._last_maintenance_action: str | None = None
-        # Every start makes these calls. They are skipped until the node listens, so that the crash hits later work.
+        # These calls are typical of a restart. They are skipped until the node listens, so the crash hits later work.
         self._startup_points: frozenset[str] = frozenset()
 
     def run_first_crash(self, choice: CrashChoice) -> bool:

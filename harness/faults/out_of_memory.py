@@ -111,7 +111,7 @@ def _run_real_out_of_memory(lifecycle: FaultLifecycle, ctx: FaultContext, target
 def _restore_memory_limits(node: ClusterNode, original_limits_by_pid: Mapping[int, MemoryLimits]) -> None:
     if not original_limits_by_pid:
         return
-    # A process that started during the fault inherited the low limit, so it gets another process's original limits.
+    # A process that started during the fault may have inherited the low limit. It gets another one's original limits.
     default_limits = next(iter(original_limits_by_pid.values()))
     for pid in node.runtime.process_ids():
         if address_space_bytes(pid):

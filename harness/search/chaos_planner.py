@@ -48,7 +48,8 @@ SHARES_WITH_UNTRIED_POINTS = {"compound": 0.27, "crash": 0.60, MIXTURE: 0.10, "m
 # A fault type that earlier runs excluded is behind on testing time. Catching up may take at most this share of a run.
 MAX_CATCH_UP_SHARE = 0.3
 
-# Most bugs need a leader change during a fault, so each group of overlapping faults includes one of these types.
+# Most faults expose a bug only if leadership or data moves while they are active. So each group of overlapping faults
+# includes one of these types if it can, to cause a leader change.
 FAILOVER_FAULT_TYPES = ("partition", "kill", "power", "pause")
 # A run corrupts the data of at most one node, because a second damaged node could cost the cluster its majority.
 ONCE_PER_RUN_FAULT_TYPES = frozenset({"rot"})
