@@ -316,8 +316,8 @@ class Checker:
     def _evict_stored_ops(self) -> None:
         """Frees memory by discarding the stored operations of some keys, if the total exceeds the limit.
 
-        Keys that are checked event by event are chosen first, largest first. They lose only the detail in the
-        explanation of a violation, whereas the other keys need their operations to get a verdict at all.
+        Keys that are checked event by event are chosen first, largest first. As long as that check continues, they need
+        their operations only to explain a violation. The other keys need them to get a verdict at all.
 
         The total is brought well below the limit, so that this work is not repeated for the very next operation.
         """
@@ -384,7 +384,7 @@ def _check_remaining_objects(model: Model, budget: Budget, objects: Sequence[_St
     if stored_histories:
         verdict = check(History(chain.from_iterable(stored_histories)), model, budget)
         if needs_whole_history(type(model)):
-            # A model such as the bank checks all keys together, so there are no per-key verdicts to merge in.
+            # For such a model, all keys were stored as one object, so this verdict already covers the whole history.
             return verdict
         rows |= {row["key"]: row for row in verdict.per_key}
     if verdict.verdict != INVALID:

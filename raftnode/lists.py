@@ -30,8 +30,8 @@ class Grown:
     def __init__(
         self, head: list[Any], full_chunks: tuple[list[Any], ...] = (), tail: list[Any] | None = None, size: int = 0
     ) -> None:
-        # The elements that the list had before any append. They were written by one request, so there cannot be very
-        # many.
+        # The elements that the list had when it was converted to this class. They come from one request or from one
+        # small part of a snapshot, so there cannot be very many.
         self._head = head
         self._full_chunks = full_chunks
         self._tail = tail or []

@@ -325,7 +325,7 @@ def _has_integer_update_result(event: Mapping[str, Any]) -> bool:
 def _ensure_nanoseconds(history: History, source: Source) -> History:
     """Converts the history's integer times to nanoseconds, if they are in another unit.
 
-    Only Splitbrain's own format calls the time field "t", and it always uses nanoseconds, so it is left unchanged.
+    A file with a time field named "t" is assumed to be in Splitbrain's own format, which already uses nanoseconds.
     """
     if b'"t":' in source.head():
         return history

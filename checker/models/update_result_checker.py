@@ -15,7 +15,7 @@ class ResultCheckingModel(Model):
 
     `checked_meanings` says what the results of each function mean. All other operations go to the wrapped model.
 
-    The specialized algorithms for registers, queues and so on ignore these results. They are selected by the model's
+    The specialized algorithms for queues, stacks and so on ignore these results. They are selected by the model's
     class, so they are never used for this wrapper.
     """
 

@@ -88,7 +88,7 @@ def analyze_history(
     try:
         table = build_transaction_table(history, meter, of_lists=of_lists)
         # Stop now if inferring the dependencies would exceed the memory budget.
-        # As an estimate, that needs about a dozen 8-byte array entries per micro-operation and edge.
+        # The estimate is 16 array entries of 8 bytes per micro-operation, plus one for each entry of `table.elements`.
         meter.spend(1, 8 * (len(table.elements) + 16 * len(table.kind)))
         findings = Findings(table)
         if of_lists:
