@@ -285,8 +285,8 @@ def write_witness_file(path: str | Path, orders: Mapping[Hashable, Sequence[Op]]
                 for position, op in enumerate(operations, 1):
                     file.write(msgspec.json.encode({"place": position, **op.as_dict()}, enc_hook=str) + b"\n")
     except OSError as error:
-        # An error from write() carries no file name, and callers report such an error as one in the history file.
-        # So raise it again with the name of the output file.
+        # Callers look at `error.filename` to choose between the messages "cannot write the witness" and "cannot read
+        # the history". An error from write() has no file name, and would get the wrong message. So add the name here.
         raise OSError(error.errno, error.strerror, str(path)) from error
 
 

@@ -185,12 +185,16 @@ class _StreamedObject:
 class Checker:
     """Checks a history incrementally. Call `feed` with each event as it happens, and `finish` at the end.
 
-    The budget's `bytes` limit the memory of the checker. Half of them are for stored operations, which are evicted when
-    they no longer fit; a violation on such a key is then explained in less detail. The budget's `seconds` and `steps`
-    limit only the search that `finish` may still need.
+    `budget.bytes` limits the checker's memory. Up to half of that memory holds completed operations, which are needed
+    to explain a violation in detail, and to check keys that cannot be checked event by event. When that half is full,
+    the operations of some keys are discarded. A violation on such a key gets only a short explanation. If such a key
+    cannot be checked event by event, its verdict is unknown.
 
-    Operations that stand for several operations, such as draining a queue, are rejected, because their parts are known
-    only once they have completed.
+    `budget.seconds` and `budget.steps` do not limit `feed`. They apply only to the checks that `finish` runs on the
+    stored operations.
+
+    Operations that stand for several others are rejected. An example is draining a queue, which stands for one dequeue
+    per element: the checker must know an operation when it is invoked, but the elements are known only at completion.
     """
 
     def __init__(self, model: Model, budget: Budget | None = None) -> None:

@@ -262,9 +262,13 @@ def on_append_reply(core: Core, now: int, message: AppendReply) -> None:
 
 
 def _on_new_incarnation(core: Core, progress: FollowerProgress, message: AppendReply) -> FollowerProgress:
-    """Records the id of the data directory that a follower reports.
+    """Handles a reply in which a follower reports an incarnation that this leader has not recorded for it.
 
-    If the follower reported another id before, it has lost its disk. The leader then forgets what it acknowledged.
+    An incarnation is the id of a node's data directory. If this is the follower's first report, the id is just stored.
+    If the follower reported a different id before, it has lost its disk, and with it the entries that it acknowledged.
+    The leader then resets its record of the follower's progress, except for the next index to send.
+
+    Returns the progress record that the caller must use from now on.
     """
     if progress.incarnation:
         progress = core.progress[message.follower] = FollowerProgress(next=progress.next)

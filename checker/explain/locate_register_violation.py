@@ -122,7 +122,11 @@ class EncodedFailure(NamedTuple):
 
     @property
     def prefix_length(self) -> int:
-        """The number of operations that were linearized before the violation, or 0 if no valid order was found."""
+        """The number of operations in `order`, the linearization of the history before the violation.
+
+        That part of the history is linearizable, but the search for its linearization has a size limit and may give up.
+        The result is then 0.
+        """
         if self.order is None:
             return 0
         return len(self.order)

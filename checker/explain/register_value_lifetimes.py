@@ -121,11 +121,16 @@ class ValueBlock(msgspec.Struct):
 
 
 def group_writes_with_their_reads(lifetimes: ValueLifetimes) -> list[ValueBlock] | None:
-    """Groups the operations of a valid history into blocks: a write, the cas chain after it, and their reads.
+    """Splits the operations of a linearizable register history into groups that stay together in any linearization.
 
-    Returns None unless each value that an operation depends on has exactly one source: one write, or the initial value.
+    Each group is a `ValueBlock`: a write, the cas operations that build on it, and the reads of their values. An
+    example is write(1), read 1, cas(1, 2), read 2. The initial value starts a group too.
 
-    Indeterminate updates whose value no operation requires are left out, because a linearization need not contain them.
+    This works only if it is clear where each observed value came from. So the result is None unless each such value has
+    exactly one source: one update, or the initial value. It is also None if two cas operations replaced the same value,
+    or if `Model.effect` does not describe every operation.
+
+    An indeterminate update is left out if no operation depends on its value, because it may never have taken effect.
     """
     if not lifetimes.is_assignment_form:
         return None

@@ -16,9 +16,11 @@ Theorem: the history is linearizable if and only if
   replaced by two cas operations, and there is no cycle of cas operations that no write leads into; and
 - no two blocks must each precede the other.
 
-It is enough to consider pairs of blocks. In any cycle of "must precede", let m be the block with the greatest latest
-invocation, n its successor, and p the successor of n. Then earliest_return(m) < latest_invocation(n), and
-earliest_return(n) < latest_invocation(p) <= latest_invocation(m). So m and n already conflict.
+The blocks can be ordered unless "must precede" has a cycle. It is enough to consider pairs of blocks, because every
+cycle contains two blocks that must each precede the other. To see this, let m be the block in the cycle with the
+greatest latest_invocation, and let the cycle continue m, n, p. So m must precede n. Since n must precede p,
+earliest_return(n) < latest_invocation(p), which is at most latest_invocation(m) by the choice of m. So n must also
+precede m.
 
 An operation that neither requires nor produces a value (a ping, or a read with an unknown result) belongs to no block,
 because it is legal anywhere and changes nothing. It is left out, and inserted into the linearization afterwards.
@@ -246,11 +248,17 @@ def _build_witness(arrays: ProblemArrays, blocks: Blocks, block_order: Int64Arra
 
 
 def _insert_noops(arrays: ProblemArrays, order: Int64Array, noops: Int64Array) -> Int64Array:
-    """Inserts no-ops, such as reads with an unknown result, into a linearization of the other operations.
+    """Inserts no-ops, such as reads with an unknown result, into `order`, a linearization of the other operations.
 
-    Each no-op goes directly after x, the last operation in `order` that returned before the no-op was invoked. This
-    respects real time: an operation that was invoked after the no-op returned was also invoked after x returned, so it
-    comes after x. No-ops at the same index are sorted by invocation, and a later no-op never gets an earlier index.
+    A no-op is legal in every state, so its place only has to respect real time. Among the operations that returned
+    before the no-op was invoked, let x be the one that comes last in `order`. The no-op goes directly after x, or at
+    the start if there is no x. This place is correct:
+
+    - Every operation that must precede the no-op is x or comes before x, by the choice of x.
+    - An operation that must follow the no-op was invoked after the no-op returned, and thus after x returned. So
+      `order` has that operation after x, and therefore after the no-op.
+    - Of two no-ops, the one that was invoked later has the same x or a later one. No-ops with the same x are sorted by
+      invocation. So the no-ops are in real-time order among themselves too.
     """
     by_return = np.argsort(arrays.returned[order], kind="stable")
     # `order[: prefix_lengths[k]]` is the shortest prefix of `order` that holds the first k operations to return.

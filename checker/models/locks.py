@@ -173,10 +173,10 @@ earlier tokens.
         return text
 
     def refuses(self, op: Op) -> str:
-        # A successful acquire must return an integer token. The exception is false, with which many clients report that
-        # the lock was refused. False is still an error in two cases:
-        # - Splitbrain recorded the history (`op.workload` is set). It records a refusal as `fail`, never as false.
-        # - The model is a user's subclass. Only built-in models translate the result false into a refusal.
+        # An acquire that completed as `ok` must return an integer token. But many clients record a refused acquire as
+        # `ok` with the result false, so false is accepted too, if both of these conditions hold:
+        # - The history comes from another tool (`op.workload` is not set). Splitbrain records a refusal as `fail`.
+        # - The model is the built-in one. For a user's subclass, the checker does not interpret false as a refusal.
         is_refusal = op.result is False and not op.workload and is_builtin_model(self)
         if op.f == "acquire" and op.type == OK and not is_integer(op.result) and not is_refusal:
             return f"an acquire must return its token, an integer, this is {op.result!r}"
@@ -187,8 +187,8 @@ class Semaphore(_LockModel):
     """A semaphore with `init` permits. Only a client that holds a permit can release one.
 
     The holder is the operation's value if it has one, else its process. The state lists a holder once for each permit
-    that it has. If the number of permits is not given, a large enough number explains all acquires, so only releases
-    are checked.
+    that it has. If the number of permits is not given, there may be enough for every acquire to succeed. So then only
+    releases are checked.
     """
 
     any_start = True

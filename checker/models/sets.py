@@ -37,9 +37,12 @@ class _SetModel(BuiltInModel):
 class ElementSet(_SetModel):
     """A set with add, remove and contains. Add and remove may return whether they changed the set.
 
-    Each element is checked as a separate object with two states: the initial set with that element, and without it.
-    A failed operation had no effect and observed nothing. An add of an element that is already present is not a
-    failure: it succeeds with the result false.
+    Operations on different elements do not affect each other, so each element's operations are checked separately. Such
+    a check has only two states: the element is present, or it is absent. Both are represented as the initial set, with
+    that element added or removed.
+
+    An operation that completed as `fail` had no effect, and says nothing about the set. So an add that finds its
+    element already present should be recorded as `ok` with the result false, not as `fail`.
     """
 
     name = "set"
@@ -176,7 +179,8 @@ def get_elements_returned_by_read(op: Op) -> tuple[Hashable, ...]:
 class _ElementTimeline(NamedTuple):
     """The operations that show whether one element of a set was lost.
 
-    Reads may overlap. Where a field holds the last of several reads, that is the one that was invoked last.
+    The check compares the last read that contains the element with the last read that lacks it. Reads can run
+    concurrently, so "last" needs a definition: it means the read that was invoked last, whenever that read completed.
     """
 
     add: Op

@@ -1,11 +1,15 @@
-"""Infers what the results of updates mean in a history. For example, add may return the old or the new sum.
+"""Works out what the values that updates returned mean, since clients differ in what they record.
 
-The `step` of a built-in model ignores these results, and the fast algorithms rely on that. If all results are null or
-repeat the argument, as in Jepsen and in Splitbrain's runs, the history is checked as it is.
+For example, if a counter's add(1) returned 5, then 5 may be the sum before the add or the sum after it.
 
-Otherwise `list_result_interpretations` returns one interpretation for each combination of meanings that fits, and
-`ResultCheckingModel` wraps the model so that the general search checks the results. Results that no meaning fits are
-listed as ignored.
+The `step` of a built-in model ignores the results of such updates, and the fast algorithms rely on that. Nothing is
+lost if each result is null or a copy of the argument, as in Jepsen's and Splitbrain's histories. Such a history is
+checked as it is.
+
+For other histories, `list_result_interpretations` finds the meanings that fit the results of each update function. It
+returns one interpretation of the history for each way to pick one meaning per function. If a meaning says something
+about the state, as "the new sum" does, `ResultCheckingModel` wraps the model so that the search checks the results too.
+Results that fit no known meaning are not checked, and the verdict lists them as ignored.
 """
 
 from __future__ import annotations

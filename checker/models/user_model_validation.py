@@ -140,7 +140,11 @@ def strip_undeclared_fields(model: Model, op: Op) -> Op:
 
 
 def make_validated_step_function(model: Model) -> Callable[[State, Op], State | None]:
-    """Returns the model's `step`. For a user-defined model, it is wrapped to raise `ModelError` on a mistake."""
+    """Returns the function that a search should call in place of `model.step`.
+
+    For a built-in model, that is `model.step` itself. For a user-defined model, it is a wrapper that checks each call,
+    and raises `ModelError` if `step` breaks the rules for models, for example by returning an unhashable state.
+    """
     if is_builtin_model(model):
         return model.step
     return _StepGuard(model).step

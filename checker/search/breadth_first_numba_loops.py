@@ -6,12 +6,16 @@ This is the algorithm of `breadth_first_search.py`, which defines configurations
 `encode_operations_as_integers.py` lists the numbered reductions. Each reduction is restated here at the code that
 relies on it.
 
-When the kernel cannot continue, it returns a status and may be called again. It then either restarts the current event
-or resumes with the same path of the closure. Extending a path twice is harmless, because the extensions from the first
-attempt are recognized as duplicates.
+When the compiled code cannot continue, it returns a status and may be called again. The next call either restarts the
+current event, or resumes with the partial linearization (path) that was being extended. Extending a path twice is
+harmless, because the extensions from the first attempt are recognized as duplicates.
+
+An operation is *open* from its invocation to its return. During that time it has a *slot*, a small number that is
+reused afterwards. A set of open operations is stored as a bit mask, with bit i for the operation in slot i. The loops
+visit the members of such a set with `lowest_set_bit(mask)`, followed by `mask &= mask - 1`, which clears that bit.
 
 A *move* is a column of `SweepMemory.moves`. The first `SLOT_COUNT` columns belong to the slots of the open operations.
-Each further column belongs to a *group*, which consists of the info operations of one class.
+Each further column belongs to a *group*, which consists of identical indeterminate (info) operations.
 """
 
 from __future__ import annotations
@@ -46,15 +50,15 @@ OUT_OF_GROUPS = 7
 COUNTER_OVERFLOW = 8  # A search state would use more than MAX_COUNTER interchangeable indeterminate operations.
 
 # Row indices of the array `SweepInput.by_class`, which has one column per class of interchangeable operations.
-OPEN_UPDATES = 0  # The bit mask of the running updates of one kind, such as all running write(3).
+OPEN_UPDATES = 0  # This row holds the bit mask of the running updates of one kind, such as all running write(3).
 # The column of `SweepMemory.moves` that tracks this class's indeterminate operations, or NONE if it has none.
 GROUP_MOVE = 1
 BY_CLASS_ROWS = 2
 
 # Column indices of the array `SweepMemory.rows`, in which each row is one search state (configuration).
 STATE = 0
-DONE = 1  # The bit mask of the open operations that are linearized.
-# The bit mask of the running writes that can still be inserted into the past, just before another write.
+DONE = 1  # This column holds the bit mask of the open operations that are linearized.
+# This column holds the bit mask of the running writes that can still be inserted just before a write in the past.
 # That other write then overwrites them at once, so the insertion changes nothing that any operation has seen.
 HIDEABLE = 2
 UNOBSERVED = 3  # 1 if a partial linearization in the queue ends with an update whose effect no operation has seen yet.
@@ -70,7 +74,8 @@ _TOTAL_USED = NEXT
 # It has one column per open operation, followed by one per group of interchangeable indeterminate operations.
 CLASS = 0  # The operation's class number (all write(3) share one, for example), or NONE if the column is unused.
 RETURN = 1  # The position of an open operation's return.
-# The bit mask of the running updates that do the same as this one but return earlier, and so are linearized first.
+# This row holds the bit mask of the running updates that do the same as the column's operation but return earlier, and
+# so are linearized first.
 GOES_AFTER = 2
 KIND = 3  # For indeterminate operations: whether they are plain writes or other updates, as an `OpKind`.
 # How many indeterminate operations of this kind have been invoked so far.
@@ -83,7 +88,7 @@ NO_MOVE = -1
 # Row indices of the array `SweepMemory.states`, which tracks the operations that expect each value of a register.
 # The array has one column per model state, and is used only for register-like models.
 # Values that no remaining read or cas expects are indistinguishable, so they all share one extra last column.
-REQUIRED_BY_OPEN = 0  # The bit mask of the open operations that require the state.
+REQUIRED_BY_OPEN = 0  # This row holds the bit mask of the open operations that require the state.
 # How many of the indeterminate operations invoked so far expect this value, as cas(1, 2) expects 1.
 REQUIRED_BY_INFO = 1
 REQUIRED_BY_FUTURE = 2  # How many operations later in the history expect this value, as a read of 1 expects 1.
@@ -100,8 +105,8 @@ MERGING = 5
 RELAXED = 6  # 1 for an approximate search, in which one indeterminate operation may take effect any number of times.
 BEAM_WIDTH = 7  # The number of search states that a beam search keeps, or 0 for an exhaustive search.
 CAPACITY = 8  # The maximum number of search states that can be held between two events.
-# Entries of `SweepMemory.scalars` that hold the progress of the sweep.
-EVENT = 9  # The index of the current event.
+# Indices into `SweepMemory.scalars` for the progress of the sweep. Each comment describes the entry at that index.
+EVENT = 9  # This entry holds the index of the current event.
 PHASE = 10  # How far the current return event has been processed: NOT_STARTED, _EXTENDING or _PRUNING.
 FRONTIER_SIZE = 11
 REACHED_COUNT = 12  # The number of search states found so far that are possible after the current return event.
@@ -109,11 +114,14 @@ QUEUE_SIZE = 13
 CURSOR = 14  # The index of the next search state to process, so that the search can resume after a pause.
 GENERATION = 15  # Hash table entries carry this number, so incrementing it empties the hash tables at no cost.
 STEPS = 16  # The steps taken in this call of `run_frontier_sweep`.
-# Entries of `SweepMemory.scalars` that are bit masks of open operations.
+# Indices into `SweepMemory.scalars`. The entry at each of these indices is a bit mask of open operations: all of them,
+# the read-only ones, and the writes that ignore the old state (blind writes).
 OPEN = 17
 READERS = 18
 BLIND_WRITES = 19
-UNCONDITIONAL = 20  # The bit mask of the open operations that are legal in every state (only for register-like models).
+# The entry at this index is the bit mask of the open operations that are legal in every state. It is used only for
+# register-like models.
+UNCONDITIONAL = 20
 # Indices into `SweepMemory.scalars` that tell the caller which state transition the model must compute.
 MISSING_STATE = 21
 MISSING_CLASS = 22
@@ -197,6 +205,7 @@ def run_frontier_sweep(
     scalars, events, returned = memory.scalars, inputs.events, inputs.returned
     scalars[STEPS] = 0
     while scalars[EVENT] < end_event:
+        # An event is stored as 2 * (the operation's index), plus 1 if the event is a return.
         index = int(events[scalars[EVENT]]) >> 1
         if events[scalars[EVENT]] & 1:
             status = _process_return(inputs, memory, index, max_steps)
@@ -529,9 +538,11 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
     if is_blind:
         next_hideable |= scalars[BLIND_WRITES] & ~next_done
     if is_info and next_state == state and next_hideable == hideable:
-        # An indeterminate operation that changes nothing is useless, unless it can overwrite a running write.
-        # For example, a register holds 1, and write(2), cas(1, 3) and an indeterminate write(1) are concurrent.
-        # If 3 is read afterwards, write(1) may be needed to undo the 2, in the order write(2), write(1), cas(1, 3).
+        # Skip an indeterminate operation that leaves the state as it is and makes no further write HIDEABLE.
+        # The second condition is needed. Suppose that a register holds 1, that write(2), cas(1, 3) and an indeterminate
+        # write(1) are concurrent, and that a later read returns 3. The only valid order is write(2), write(1), cas(1,
+        # 3). The search finds this order by applying write(1) first, although the register already holds 1. That makes
+        # write(2) HIDEABLE, so write(2) can later be inserted just before write(1).
         return CONTINUE
     if is_unobserved and move != target:
         has_observer = _can_any_op_observe_state(memory, next_state, done)
@@ -612,6 +623,7 @@ def _filter_legal_slots(memory: SweepMemory, state: int, slots: int) -> int:
         if next_state == UNKNOWN:
             return UNKNOWN
         if next_state != NONE:
+            # `slots & -slots` keeps only the lowest set bit, which stands for the operation just tested.
             legal |= slots & -slots
         slots &= slots - 1
     return legal
@@ -790,8 +802,9 @@ def _has_used_no_more_info_ops(rows: Int64Array, row: int, other: int) -> bool:
 
     Returns True if no count of `row` exceeds that of `other`.
 
-    One subtraction compares the four counters in a 64-bit word. The top bit of each of `other`'s counters is set first,
-    so a borrow never spills into the next counter. That bit is cleared exactly where `row` has the larger count.
+    One subtraction compares the four 16-bit counters in a 64-bit word. For each counter, it computes 0x8000 + (the
+    count of `other`) - (the count of `row`). Counts are below 0x8000, so the result is positive and never borrows from
+    the next counter. The result keeps its top bit, 0x8000, unless `row` has the larger count.
     """
     top_bits = uint64(_COUNTER_TOP_BITS)
     for word in range(USED, rows.shape[1]):
@@ -809,8 +822,11 @@ def _dominates(scalars: Int64Array, rows: Int64Array, strong: int, weak: int) ->
     """
     done, hideable, weak_done = rows[strong, DONE], rows[strong, HIDEABLE], rows[weak, DONE]
     differing = done ^ weak_done
+    # Where only one of the two has linearized an operation, that must be a write that `strong` can still insert into
+    # the past (HIDEABLE), or a read that `strong` has linearized.
     if differing & ~((differing & hideable & ~done) | (differing & done & scalars[READERS])):
         return False
+    # Of the writes that neither has linearized, each that is HIDEABLE in `weak` must be HIDEABLE in `strong` too.
     if rows[weak, HIDEABLE] & ~weak_done & ~done & ~hideable:
         return False
     return _has_used_no_more_info_ops(rows, strong, weak)

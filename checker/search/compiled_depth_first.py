@@ -41,10 +41,11 @@ from .encode_operations_as_integers import NEVER, OpKind
 from .numba_helpers import compile_with_numba, hash_int, look_up_next_state, lowest_set_bit
 
 # The compiled functions return one of these status codes.
-# The search found a linearization. From `_descend_to_next_successor`, it means that a new node was entered.
+# The search found a linearization. `_descend_to_next_successor` also returns this code when it has entered a new node.
 _SUCCESS = 0
 _EXHAUSTED = 1  # The search has no moves left to try.
-# The caller must ask the model for the state transition `cursor[_MISSING_KEY]`, and then resume.
+# The compiled code cannot call the model, and needs the result of a step that is not cached yet. The Python caller must
+# ask the model for that result and then resume the search. `cursor[_MISSING_KEY]` says which step is meant.
 _MISSING_TRANSITION = 2
 _OUT_OF_NODES = 3  # The array of visited search nodes is full, or the search has made no progress for too long.
 _PAUSED = 4  # The search paused so that the caller can check the budget.
@@ -98,22 +99,24 @@ _PATH_MOVE = 1  # The operation that was linearized to reach this search node.
 _PATH_TRIED = 2  # How many candidates for the next operation have been tried at this search node.
 _PATH_COLUMNS = 3
 
-# Indices into the array `cursor`, which holds the search's variables: its current node and its progress.
+# Indices into the array `cursor`, which holds the search's variables: its current node and its progress. Each comment
+# below describes the entry at that index. An operation is open if it has been invoked and has not returned yet.
 _EVENT = 0
 _STATE = 1
-_DONE = 2  # The bit mask of the operations that have not returned yet but are already linearized.
-_OPEN = 3  # The bit mask of the open operations.
-_READERS = 4  # The bit mask of the open read-only operations.
-_BLIND_WRITES = 5  # The bit mask of the open writes that ignore the old state.
-_UPDATE_COUNT = 6  # The number of open updates.
-_DEPTH = 7  # The current depth of the search, as an index into the `path` array.
+_DONE = 2  # `cursor[_DONE]` is the bit mask of the open operations that are already linearized.
+_OPEN = 3  # `cursor[_OPEN]` is the bit mask of the open operations.
+_READERS = 4  # `cursor[_READERS]` is the bit mask of the open read-only operations.
+_BLIND_WRITES = 5  # `cursor[_BLIND_WRITES]` is the bit mask of the open plain writes, which ignore the old state.
+_UPDATE_COUNT = 6  # This entry holds the number of open updates.
+_DEPTH = 7  # This entry holds the current depth of the search, as an index into the `path` array.
 _NODE_COUNT = 8
 _FURTHEST_EVENT = 9
 _NODES_AT_LAST_PROGRESS = 10  # The number of visited nodes when the search last reached a new event.
 _MAX_STALLED_NODES = 11  # How many nodes may be visited without reaching a further event.
 _STEPS = 12
 _PAUSE_AT_STEPS = 13
-_MISSING_KEY = 14  # Identifies the state transition that the model must compute next.
+# This entry holds the step that the model must compute next, encoded as `state * steps.width + op_class`.
+_MISSING_KEY = 14
 # Each open operation is assigned one bit in the masks above. `cursor[_SLOT_OPS + b]` is the operation that has bit b.
 _SLOT_OPS = 15
 _OPEN_UPDATES = _SLOT_OPS + SLOT_COUNT  # The start of the list of open updates, in invocation order.
@@ -155,6 +158,7 @@ def _assign_slots(events: Int32Array, operations: Int32Array) -> bool:
     occupied = int64(0)
     all_slots = (int64(1) << SLOT_COUNT) - 1
     for event in range(len(events)):
+        # An event is stored as 2 * (the operation's index), plus 1 if the event is a return.
         index = events[event] >> 1
         if operations[index, _GROUP] >= 0:
             continue
@@ -248,7 +252,7 @@ def _advance_past_linearized_returns(
         readers = cursor[_READERS] & ~cursor[_DONE]
         while readers:
             slot = lowest_set_bit(readers)
-            readers &= readers - 1
+            readers &= readers - 1  # Clears the lowest set bit.
             index = cursor[_SLOT_OPS + slot]
             next_state = _look_up_transition(steps, cursor, cursor[_STATE], operations[index, _CLASS])
             if next_state == UNKNOWN:
@@ -319,8 +323,10 @@ def _record_visited_node(store: _NodeStore, groups: Int64Array, cursor: Int64Arr
     while other >= 0 and comparisons < _MAX_COMPARISONS:
         is_dominated = True
         for word in range(_NODE_USED, nodes.shape[1]):
-            # Each word packs four counters. Setting the free top bit of each lets one subtraction compare all four.
-            # A top bit is borrowed, and so cleared, exactly where `other` has the larger counter.
+            # Check that `other` has linearized no more indeterminate operations than `new` in any group. One
+            # subtraction compares the four 16-bit counters in a word: for each, it computes 0x8000 + (the count of
+            # `new`) - (the count of `other`). Counts are below 0x8000, so the result is positive, and keeps its top
+            # bit, 0x8000, unless `other` has the larger count.
             if ((nodes[new, word] | _COUNTER_TOP_BITS) - nodes[other, word]) & _COUNTER_TOP_BITS != _COUNTER_TOP_BITS:
                 is_dominated = False
         if is_dominated:
@@ -343,7 +349,7 @@ def _can_any_op_observe_state(
     observers = cursor[_OPEN] & ~cursor[_DONE] & ~cursor[_BLIND_WRITES]
     while observers:
         index = cursor[_SLOT_OPS + lowest_set_bit(observers)]
-        observers &= observers - 1
+        observers &= observers - 1  # Clears the lowest set bit.
         next_state = _look_up_transition(steps, cursor, state, operations[index, _CLASS])
         if next_state == UNKNOWN:
             return UNKNOWN
@@ -411,8 +417,8 @@ def _move_passes_next_return(
 ) -> int:
     """Checks whether linearizing the operation `move` also satisfies the operation that returns next.
 
-    It does if `move` is that operation, or if that operation is a read which is legal in `next_state`. Returns 1 or 0,
-    or UNKNOWN if the model must first compute a state transition.
+    That is so if `move` is `returning_op` itself, or if `returning_op` is a read that is legal in `next_state`. Returns
+    1 or 0, or UNKNOWN if the model must first compute a state transition.
     """
     if operations[returning_op, _KIND] != _READER:
         return int(move == returning_op)
@@ -704,6 +710,7 @@ def _initial_cursor(arrays: ProblemArrays) -> Int64Array:
 def _allocate_node_store(capacity: int, node_words: int, path: Int32Array) -> _NodeStore:
     return _NodeStore(
         nodes=np.empty((capacity, node_words), np.int64),
+        # The number of buckets is the smallest power of two that is at least twice the capacity.
         buckets=np.full(1 << (2 * capacity - 1).bit_length(), -1, np.int32),
         next_node=np.empty(capacity, np.int32),
         path=path,

@@ -59,10 +59,14 @@ from .topological_sort_writes import can_order_version_blocks
 
 
 class _BlockSpans(NamedTuple):
-    """Holds the real-time bounds of each block, which is a write together with the cas operations that built on it.
+    """Says when each block of updates happened, so that blocks can be ordered by real time.
 
-    Block a must come before block b if `ends[a] < starts[b]`. `ends[i]` is the event index by which the write of block
-    i had certainly taken effect. `starts[i]` is the event index at which its last update was invoked.
+    A block is a write with the cas operations that built on it, such as write(1), cas(1, 2), cas(2, 3). No other update
+    can come between them, so one block lies entirely before or entirely after another.
+
+    `ends[i]` is the event index by which the first update of block i, its write, had certainly taken effect.
+    `starts[i]` is the latest event index at which an update of block i was invoked. If `ends[a] < starts[b]`, one
+    update of block a precedes one update of block b, so all of block a must come before block b.
     """
 
     ends: Int64Array
@@ -256,7 +260,7 @@ def _tighten_effect_deadlines(
     (`block`), and in chain order within each.
 
     Returns the new deadlines, and whether all chains respect real time. A chain violates real time if an update had
-    taken effect before it, or an earlier update of the chain, was invoked.
+    taken effect before its own invocation, or before the invocation of an earlier update of the chain.
     """
     # A running maximum or minimum is needed within each cas chain, but NumPy computes one only over a whole array.
     # So each chain's numbers are shifted above those of the previous chain, which keeps the chains from mixing.

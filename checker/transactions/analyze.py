@@ -138,9 +138,12 @@ def decide_consistency(
     findings = analysis.findings
     if query.cycle_kind is None or findings.build_order_facts is None:
         return ConsistencyDecision(VALID)
-    # The order of appends that no read saw is unknown, and the code below searches for an order that works.
-    # For lists that search is unnecessary if the dependency graph has no cycle, which already proves serializability.
-    # Cycles through edges that this consistency model ignores, such as real-time edges, do not matter here.
+    # No forbidden cycle was found. But the reads may not reveal the order of all writes to a key, and each possible
+    # order adds edges to the graph. So the code further below searches for an order that creates no forbidden cycle.
+    # List-append histories can skip that search if the graph has no cycle at all. Such a history is serializable, which
+    # satisfies the requested model too. The graph has no cycle if the model itself forbids all cycles (G2_ITEM), or if
+    # no anomaly violates `serializable_model`. That is the variant of serializability that counts process or real-time
+    # edges only if the requested model does.
     serializable_model = consistency_models.SERIALIZABLE_BY_SUFFIX[query.suffix]
     if findings.is_list_append and (
         query.cycle_kind == G2_ITEM or not _forbids_any_anomaly(serializable_model, counts)

@@ -5,6 +5,8 @@ The three kinds of dependencies are Adya's. For an edge from transaction T1 to t
 - ww (write dependency): T2 overwrote a version that T1 wrote.
 - wr (read dependency): T2 read a version that T1 wrote.
 - rw (anti-dependency): T2 overwrote a version that T1 read.
+
+In names, `mop` stands for micro-operation: a single read, write or append within a transaction (`txn`).
 """
 
 from __future__ import annotations
@@ -29,8 +31,11 @@ class EdgeList:
 
     def __init__(self, node_count: int) -> None:
         self.node_count = node_count
-        self._batches: list[tuple[Ints, ...]] = []  # Each batch holds the columns (source, target, mop, kind).
-        self._edges: list[tuple[int, int, int, int]] = []  # Each entry is one edge (source, target, kind, mop).
+        # The edges that `extend` added in bulk. Each batch is four arrays with one entry per edge: the source node, the
+        # target node, the index of the read or write that causes the edge, and the kind of edge, such as ww.
+        self._batches: list[tuple[Ints, ...]] = []
+        # The edges that were added one by one, as (source node, target node, kind, index of the read or write).
+        self._edges: list[tuple[int, int, int, int]] = []
 
     def extend(self, source: Ints, target: Ints, kind: Ints | int, mop: Ints) -> None:
         """Adds a batch of edges, except for self-loops."""
@@ -47,7 +52,7 @@ class EdgeList:
     def add_all_pairs(self, sources: Sequence[tuple[int, int]], targets: Sequence[tuple[int, int]], kind: int) -> None:
         """Adds a dependency from every source to every target. Each is a pair (transaction, micro-operation).
 
-        If there are many pairs, the edges pass through helper nodes, so that their number stays linear.
+        If there are many pairs, the edges pass through helper nodes, so that the number of edges stays linear.
         """
         # One edge per target transaction is enough, so keep only the first entry of each transaction in `targets`.
         distinct_targets = list(dict(reversed(targets)).items())[::-1]

@@ -3,6 +3,8 @@
 `jit.run_interpreted_or_compiled` runs each kernel as plain Python on small histories and compiles it for large ones, so
 the same source serves both. A kernel takes columns (on their own or grouped in named tuples), fills its output columns
 in place, and returns an integer.
+
+In names, `mop` stands for micro-operation: a single read, write or append within a transaction (`txn`).
 """
 
 from __future__ import annotations
@@ -24,17 +26,23 @@ PROCESS = 8
 AUXILIARY = 16
 REALTIME = 32
 
-# Anomalies differ in how many rw (anti-dependency) edges their cycle has, so the path search has four modes.
-# Each path carries one flag, also called its state, with which the mode keeps track of the rw edges so far.
+# Anomalies differ in how many rw (anti-dependency) edges their cycle has, so the path search has four modes. While the
+# search extends a path, it remembers one bit about the rw edges on that path. This bit is called the path's flag or
+# state, and its meaning depends on the mode.
 BASE_ONLY = 0  # A path may use only the edge types in the bit mask `PathRule.base_edges`, such as ww and wr.
 SINGLE_RW = 1  # A path may also use one rw edge, but no second one. The flag is set once the path has used it.
 # A path may also use rw edges, but not two in a row. The flag is set if its last edge was an rw edge.
 NONADJACENT_RW = 2
-LEADING_RW = 3  # A path must start with an rw edge. The flag is set once the path has taken that first edge.
+# A path must start with an rw edge, and may then use any number of rw edges and base edges. The flag is set once the
+# path has taken its first edge. This finds G2-item cycles with two rw edges in a row: the caller picks one rw edge, and
+# searches for a path from that edge's target back to its source.
+LEADING_RW = 3
 
 # These constants are indices into `SearchBuffers.counters`.
-EDGES_LEFT = 0  # How many more edges the search may examine.
-VISIT_STAMP = 1  # A number that marks the nodes visited by the current search, so that `visited` never needs clearing.
+EDGES_LEFT = 0  # This entry says how many more edges the search may examine.
+# This entry holds the number with which the current search marks nodes in `visited`. Each search uses a new number, so
+# `visited` never needs clearing.
+VISIT_STAMP = 1
 BEST_START = 2  # Output: the index of the start node from which the shortest path was found.
 BEST_LENGTH = 3  # Output: the number of dependencies on the shortest path that the search found.
 
@@ -373,6 +381,7 @@ def find_shortest_path(
                     parent[successor] = entry
                     parent_edge[successor] = edge
                     is_end = target < txn_count and (target == goals[start] or graph.returned[target] < limits[start])
+                    # The path may end with the flag `state` if bit number `state` of `accepting_states` is set.
                     if is_end and rule.accepting_states >> state & 1:
                         end = successor
                         break

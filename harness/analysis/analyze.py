@@ -231,7 +231,10 @@ def _early_end_findings(log: RunLog) -> list[Finding]:
 
 
 def _failed_heal_findings(log: RunLog) -> list[Finding]:
-    """Reports each fault that could not be healed. The store is not to blame for failing to recover from it."""
+    """Returns a finding for each fault that the harness tried to undo (heal) but could not.
+
+    Undoing a fault is the harness's job, so these findings count as infrastructure errors, not as bugs in the store.
+    """
     reasons = {
         step.fault: str(step.evidence.get("reason", ""))
         for step in log.fault_steps

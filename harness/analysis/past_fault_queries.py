@@ -1,4 +1,8 @@
-"""Looks up what faults had done to a node at some time of a run. Times are nanoseconds from the start of the run."""
+"""Answers questions about the faults that were injected before a given moment of a run, using the run's log.
+
+For example, if a node has exited: which faults were active then, would they make even a correct node exit, and which
+files had lost data in a power cut? All times are in nanoseconds since the start of the run.
+"""
 
 from __future__ import annotations
 

@@ -151,7 +151,11 @@ class CrashSeries:
             self._apply_and_report_crash(Crash(phase, method, point, listening=point in self._startup_points))
 
     def repeat_maintenance(self) -> None:
-        """Runs the maintenance again, so that it encounters the files that the interrupted attempt has left behind."""
+        """Runs the store's maintenance actions again, after the node was crashed during one of them and has restarted.
+
+        The interrupted action may have left unfinished files behind, and this tests whether the store copes with them.
+        This time, the node's file system calls are only recorded, and the node is not crashed.
+        """
         _, passed_points = self._run_phase_under_trap(_observe_without_crashing(NodePhase.MAINTENANCE))
         attempt = CrashAttempt(NodePhase.MAINTENANCE, self._methods[0], None, passed_points, follow_up=True)
         self._ctx.crash_coverage.add_attempt(attempt)

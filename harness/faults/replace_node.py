@@ -44,7 +44,12 @@ from splitbrain.harness.sim.env.fault_injection_primitives import (
 
 
 def _run_real_replacement(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
-    """Replaces one node. The evidence is the configuration without the node, and the number of deleted files."""
+    """Removes a real node from the cluster, restarts it with an empty data folder, and adds it back at the heal.
+
+    If the removal is not committed in time, the data is kept and the fault is reported as having had no effect.
+    Otherwise the report shows what happened: the remaining voters, the log index of the configuration that removed the
+    node, and the number of deleted files.
+    """
     admin, node = ctx.admin, ctx.nodes[targets.nodes[0]]
     other_nodes = [name for name in admin.nodes if name != node.name]
     with lock_membership_and_restore_on_exit(lifecycle, admin):
@@ -76,7 +81,7 @@ def _inject_simulated_replacement(ctx: SimulatedFaultContext, active: SimulatedF
 
 
 def _replace_disk_once_removed(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
-    """Replaces the node's disk if its removal is committed. Otherwise requests the removal, and checks again later."""
+    """Replaces the disk once the node's removal is committed. Until then, keeps requesting the removal."""
     if active.is_healed:
         return
     node = active.nodes[0]

@@ -108,7 +108,12 @@ def _inject_simulated_version_change(ctx: SimulatedFaultContext, active: Simulat
 
 
 def _switch_next_simulated_node(ctx: SimulatedFaultContext, fault_and_nodes: tuple[SimulatedFault, list[str]]) -> None:
-    """Switches the build of the first remaining node if that node is up, and schedules the next attempt."""
+    """Performs one step of a rolling version change in the simulator, and schedules the next step.
+
+    `fault_and_nodes` holds the fault, and the nodes that still have to change their build, in order. This step restarts
+    the first of these nodes with its new build. If that node is down, the next step tries the same node again. The
+    steps end when no node is left or the fault is healed.
+    """
     active, remaining = fault_and_nodes
     if active.is_healed or not remaining:
         return

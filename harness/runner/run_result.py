@@ -1,4 +1,7 @@
-"""Defines `RunResult`, the summary of a run that commands use and `run --json` prints, and builds it."""
+"""Defines `RunResult`, the summary of one test run, and the functions that create it.
+
+Commands read a run's outcome from this summary, and `splitbrain run --json` prints the summary as JSON.
+"""
 
 from __future__ import annotations
 

@@ -154,9 +154,12 @@ class Nats(System):
         if self.settings["sync_interval"] == "always":
             self.survives_power_cuts = True
         if self.settings.get("node_count") == 1:
-            self.time_scale = 1.0  # A single node never has to elect a leader.
-            # With one node, all clients run in one process, and have no other node to try. On a busy machine, a short
-            # timeout would make them time out and reconnect all the time, so use a longer one.
+            # Faults are normally lengthened to outlast NATS's slow leader elections. A single node holds no elections,
+            # so its faults keep their usual length.
+            self.time_scale = 1.0
+            # Use a longer client timeout. With one node, all clients run in one process, so on a busy machine they
+            # would often exceed a short timeout and reconnect. Giving up early gains nothing, as there is no other node
+            # to try.
             self.client_timeout_seconds = 3.0
         return resolve_program(self.settings)
 

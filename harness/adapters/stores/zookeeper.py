@@ -121,9 +121,12 @@ def count_deletions(client: KazooClient, key: str) -> int:
 class ZooKeeperClient(KazooClient):  # type: ignore[misc]
     """A ZooKeeper client that never reads an older state than before, even after reconnecting to another server.
 
-    When a client connects, it sends the highest transaction id (zxid) that it has seen, and a server that is further
-    behind refuses it. kazoo keeps this zxid in the client object. But the harness creates a new object after each
-    failure, which would forget the zxid. So this class shares one zxid among all clients in the process.
+    ZooKeeper provides this guarantee as follows: a connecting client sends the highest transaction id (zxid) that it
+    has seen, and a server that has not reached that zxid refuses the connection.
+
+    The client library, kazoo, stores the zxid in the attribute `last_zxid` of each client object. But the harness
+    replaces the client object after each failure. The new object would forget the zxid, and a lagging server would
+    accept its connection. So this class stores `last_zxid` in a class variable, which all clients in the process share.
     """
 
     newest = 0

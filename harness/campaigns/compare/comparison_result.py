@@ -28,7 +28,8 @@ MIN_PAIRS = 8  # With fewer pairs of runs than this, the measurements may agree 
 # Timings on real clusters always vary by about 2.5 % between runs.
 # A smaller measured standard deviation (of the timings' logarithms) is luck, and is raised to this value.
 MIN_REAL_CLUSTER_SPREAD = 0.025
-# A difference in the builds' numbers of violating or unavailable runs is significant below this p-value.
+# One build may have more runs with a violation, or more unavailable runs (see below), than the other by mere chance.
+# Such a difference counts as real only if Fisher's exact test gives a p-value below this level.
 SIGNIFICANCE_LEVEL = 0.01
 # A run counts as unavailable if less than this fraction of its operations got a response.
 # The timings of such a run are meaningless, and are ignored.

@@ -48,8 +48,9 @@ class ProxyLink:
 
     def __init__(self, rng_seed: str) -> None:
         self.is_partitioned = False
-        # Whether this link has no faults is asked for every chunk of data, so the answer is kept here and not
-        # recomputed.
+        # True while no fault is active on this link, so that data can be forwarded at once. Streams check this for
+        # every chunk that they read. For speed, the flag is therefore stored, and updated whenever a fault starts or
+        # ends.
         self.is_fault_free = True
         # This counts how often the current partition has blocked data or a connection attempt on this link.
         self.blocked_count = 0
@@ -100,7 +101,7 @@ class ProxyLink:
         self.is_fault_free = not (self.is_partitioned or self._delays_and_jitters or self._dropper or self._picker)
 
     def _resume_stalled_streams(self) -> None:
-        """Retries sending the data that faults have held back. It is called whenever this link's faults change."""
+        """Retries sending the data that faults have held back, after this link's faults have changed."""
         self._update_fault_free_flag()
         if not self.is_partitioned:
             streams, self.stalled_streams = self.stalled_streams, set()

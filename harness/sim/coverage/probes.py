@@ -44,7 +44,9 @@ class NodeProbes:
     def on_arrival(self, event: Arrived) -> None:
         """Counts coverage hits for arriving messages and requests, before the node handles them.
 
-        For speed, the most frequent messages get the fewest checks.
+        Most messages are routine AppendEntries and AppendReply messages. To keep the simulation fast, a few inline
+        comparisons recognize those, and the functions in `message_probes` are called only if a rare situation is
+        possible.
         """
         core, cluster, node = self.host.core, self.cluster, self.node
         for message in event.messages:

@@ -137,7 +137,12 @@ class SimulatedClient:
             self._advance_operation(Got(self._attempt_node, error=CONNECTION_LOST_ERROR))
 
     def _schedule_attempt_timer(self) -> None:
-        """Schedules a timer for the attempt's deadline, unless an earlier timer is pending and will reschedule it."""
+        """Makes sure that a timer fires no later than the deadline of the current attempt, to detect its timeout.
+
+        Timers are not cancelled when a response arrives, so the timer of a previous attempt may still be pending. If
+        that timer is due by the new deadline, no second one is scheduled. When it fires too early for the current
+        attempt, `_handle_attempt_timer` calls this method again.
+        """
         deadline_ns = self._attempt_deadline_ns
         if not self._timer_ns or deadline_ns < self._timer_ns:
             self._timer_ns = deadline_ns
