@@ -13,8 +13,8 @@ import platform
 import statistics
 import time
 from collections import Counter
-from concurrent.futures import ProcessPoolExecutor
-from itertools import count, repeat
+from functools import partial
+from itertools import count
 from multiprocessing import get_context
 
 import msgspec
@@ -91,9 +91,10 @@ def measure_bugs(names: list[str], tries: int, seconds: float, strategy: str = "
     """Searches for each bug, and prints its row of the table as soon as its searches have ended."""
     rows = []
     # Forked workers inherit the imported modules. The searches share no state.
-    with ProcessPoolExecutor(PROCESSES, mp_context=get_context("fork")) as pool:
+    # Unlike a ProcessPoolExecutor, a Pool drops the remaining searches at Ctrl-C.
+    with get_context("fork").Pool(PROCESSES) as pool:
         jobs = {
-            name: pool.map(search_seeds, repeat(name), range(tries), repeat(seconds), repeat(strategy))
+            name: pool.imap(partial(search_seeds, name, seconds=seconds, strategy=strategy), range(tries))
             for name in names
         }
         for name, searches in jobs.items():

@@ -11,7 +11,6 @@ import argparse
 import statistics
 from collections import Counter
 from collections.abc import Hashable, Sequence
-from concurrent.futures import ProcessPoolExecutor
 from math import comb
 from multiprocessing import get_context
 from pathlib import Path
@@ -44,8 +43,8 @@ def main() -> None:
     (matrix,) = read_campaign(Path(ROOT, "campaigns", "triage.toml")).matrix
     default_builds = [build for build in matrix.builds if build != "current"]
     builds = [f"bug:{name}" for name in BUGS] if options.all else default_builds
-    with ProcessPoolExecutor(mp_context=get_context("fork")) as pool:
-        failures_by_build = dict(zip(builds, pool.map(collect_failure_signatures, builds), strict=True))
+    with get_context("fork").Pool() as pool:
+        failures_by_build = dict(zip(builds, pool.imap(collect_failure_signatures, builds), strict=True))
     rows = [
         Figure(
             f"{len(default_builds)} bugs with {FAILURES_PER_BUG} runs each",

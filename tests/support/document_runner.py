@@ -18,9 +18,12 @@ from splitbrain.harness.outcome import Check
 from tests.support.document_steps import PAGES, Command, ExpectedOutput, FileEdit, NewFile, parse_steps
 from tests.support.source_tree import ROOT, repository_files
 
-COMMAND_TIMEOUT_SECONDS = 280
-BENCHMARK_SECONDS = 60
-"""A benchmark is interrupted after this time, and must have printed its heading by then."""
+COMMAND_TIMEOUT_SECONDS = 1200  # Some commands compile a store.
+INTERRUPT_TIMEOUT_SECONDS = 120
+BENCHMARK_SECONDS = 30
+"""A benchmark is interrupted after this time. It must not have failed by then, and must stop at the interrupt."""
+BUILD_TOOL_BY_FILE = {"d_engine.py": "protoc", "stores.toml": "protoc", "hiqlite_wal": "cargo"}
+"""A command that names one of these files builds a store, and is skipped if the tool for that build is missing."""
 CAMPAIGN_BUDGET = "45s"
 PASS, VIOLATION, INCONCLUSIVE, INFRASTRUCTURE = 0, 1, 3, 4
 MAX_TRIES = 3
@@ -63,6 +66,9 @@ class PageRunner:
     def _run_and_check_command(self, command: Command) -> None:
         if command.text.startswith(SELFTEST_COMMAND):
             return
+        if any(file in command.text and not shutil.which(tool) for file, tool in BUILD_TOOL_BY_FILE.items()):
+            self.commands_without_store.append(command.text)
+            return
         if SERVER_COMMAND.match(command.text):
             self._start_server(command.text)
             return
@@ -102,8 +108,12 @@ class PageRunner:
                 output, _ = process.communicate(timeout=BENCHMARK_SECONDS if is_benchmark else COMMAND_TIMEOUT_SECONDS)
             except subprocess.TimeoutExpired:
                 os.killpg(process.pid, signal.SIGINT)
-                output, _ = process.communicate(timeout=COMMAND_TIMEOUT_SECONDS)
-                if is_benchmark and output.startswith("#"):
+                try:
+                    output, _ = process.communicate(timeout=INTERRUPT_TIMEOUT_SECONDS)
+                except subprocess.TimeoutExpired:
+                    os.killpg(process.pid, signal.SIGKILL)
+                    return -signal.SIGKILL, "the command did not stop at Ctrl-C"
+                if is_benchmark:
                     return 0, output
                 return -signal.SIGINT, f"{output}\nthe command timed out"
         return process.returncode, output
@@ -153,6 +163,9 @@ class PageRunner:
 
 
 def _copy_repository(clone: Path) -> None:
+    """Copies the files as they are now, with uncommitted changes. Some commands also need the git history."""
+    subprocess.run(["git", "clone", "--quiet", "--shared", "--no-checkout", ROOT, clone], check=True)
+    subprocess.run(["git", "-C", clone, "reset", "--quiet"], check=True)
     for path in repository_files():
         target = clone / path
         target.parent.mkdir(parents=True, exist_ok=True)
@@ -169,10 +182,10 @@ def _copy_repository(clone: Path) -> None:
 
 
 def is_store_missing(command: str, output: str) -> bool:
-    """Returns whether the output reports a missing program, unless the command's store is known to be installed."""
+    """Returns whether the command's store is not installed. For a user's adapter, only the output can show that."""
     system = re.search(r"--system ([\w-]+)(?:\s|$)", command)
-    if system and system[1] in SHIPPED_ADAPTERS and not find_missing_programs(system[1]):
-        return False
+    if system and system[1] in SHIPPED_ADAPTERS:
+        return bool(find_missing_programs(system[1]))
     return re.search("apt install|No such file|: not found", output) is not None
 
 
