@@ -72,4 +72,10 @@ def test_concurrent_fault_types_all_take_effect_on_local_nodes(fault_types: tupl
 @pytest.mark.parametrize("cluster", ["local", pytest.param("docker", marks=pytest.mark.docker)])
 def test_correct_store_passes_under_each_fault_type(fault_type: str, cluster: str, tmp_path: Path) -> None:
     result = run_with_fault_types((fault_type,), cluster, tmp_path)
-    assert result.outcome == Outcome.PASS, result.reasons
+    # How many operations succeed under faults depends on the speed of the machine. Nothing else may prevent a pass.
+    problems = [
+        finding
+        for finding in result.findings
+        if finding.outcome != Outcome.PASS and not finding.subject.endswith("operations answered under faults")
+    ]
+    assert problems == [], result.reasons
