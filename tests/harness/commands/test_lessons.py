@@ -13,14 +13,14 @@ EXPECTED_PHRASES = {
         " to its log",
         "copies entry",
         "A majority has",
-        "answers a client: done",
+        "responds to a client: done",
         "learns that entry",
     ),
     "3.": ("its leader has other entries there", "copies entr"),
     "4.": ("from its log: its snapshot replaces them", "It installs a snapshot"),
     "5.": ("now needs two majorities", "uses a configuration with the members"),
     "6.": ("if bank0/account-0 = 100", "refused (too-little)"),
-    "7.": ("answers client 0: done", "answers client 1: done"),
+    "7.": ("responds to client 0: done", "responds to client 1: done"),
     "8.": ("write 90 at X", "at X. The response is: 50", "response is impossible"),
 }
 
