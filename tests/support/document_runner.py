@@ -22,8 +22,14 @@ COMMAND_TIMEOUT_SECONDS = 1200  # Some commands compile a store.
 INTERRUPT_TIMEOUT_SECONDS = 120
 BENCHMARK_SECONDS = 30
 """A benchmark is interrupted after this time. It must not have failed by then, and must stop at the interrupt."""
-BUILD_TOOL_BY_FILE = {"d_engine.py": "protoc", "stores.toml": "protoc", "hiqlite_wal": "cargo"}
-"""A command that names one of these files builds a store, and is skipped if the tool for that build is missing."""
+REQUIRED_PROGRAM_BY_ARGUMENT = {
+    "d_engine.py": "protoc",
+    "stores.toml": "protoc",
+    "hiqlite_wal": "cargo",
+    "ovsdb_twice.sh": "ovsdb-tool",
+    "jepsen:mariadb": "mariadbd",
+}
+"""A command with one of these arguments is skipped if the program is missing. Its exit status would not show that."""
 CAMPAIGN_BUDGET = "45s"
 PASS, VIOLATION, INCONCLUSIVE, INFRASTRUCTURE = 0, 1, 3, 4
 MAX_TRIES = 3
@@ -66,7 +72,7 @@ class PageRunner:
     def _run_and_check_command(self, command: Command) -> None:
         if command.text.startswith(SELFTEST_COMMAND):
             return
-        if any(file in command.text and not shutil.which(tool) for file, tool in BUILD_TOOL_BY_FILE.items()):
+        if _lacks_required_program(command.text):
             self.commands_without_store.append(command.text)
             return
         if SERVER_COMMAND.match(command.text):
@@ -179,6 +185,12 @@ def _copy_repository(clone: Path) -> None:
         (clone / name).symlink_to(ROOT / name)
     for link in ("latest", "latest-violation"):
         (clone / "results" / link).symlink_to("sample")
+
+
+def _lacks_required_program(command: str) -> bool:
+    path = f"{os.environ['PATH']}:/usr/sbin"
+    programs = [program for argument, program in REQUIRED_PROGRAM_BY_ARGUMENT.items() if argument in command]
+    return not all(shutil.which(program, path=path) for program in programs)
 
 
 def is_store_missing(command: str, output: str) -> bool:
