@@ -336,18 +336,15 @@ def track_rw_edges_on_path(kind: int, state: int, mode: int, base_edges: int) ->
     return state
 
 
+# In `find_shortest_path`, there is one breadth-first search for each i.
+# It starts at `starts[i]` and stays within that node's strongly connected component. It ends at `goals[i]`, or at any
+# transaction that returned before the event index `limits[i]`. It is abandoned once it cannot beat the shortest path.
+# The edges of the shortest path are stored in `buffers.path`, last edge first. A queue entry is `2 * node + state`,
+# where `state` is the path's flag for rw edges (see `PathRule`).
 def find_shortest_path(
     starts: Column, goals: Column, limits: Column, graph: GraphColumns, rule: PathRule, buffers: SearchBuffers
 ) -> int:
-    """Finds a shortest path in the dependency graph, and returns its number of edges, or 0 if there is none.
-
-    There is one breadth-first search for each i. It starts at `starts[i]` and stays within that node's strongly
-    connected component. It ends at `goals[i]`, or at any transaction that returned before the event index `limits[i]`.
-    It is abandoned once it cannot beat the shortest path so far.
-
-    The edges of the shortest path are stored in `buffers.path`, last edge first. A queue entry is `2 * node + state`,
-    where `state` is the path's flag for rw edges (see `PathRule`).
-    """
+    """Finds a shortest path in the dependency graph, and returns its number of edges, or 0 if there is none."""
     visited, parent, parent_edge, queue, next_queue, path, counters = buffers
     txn_count = len(graph.returned)
     best_length = NEVER

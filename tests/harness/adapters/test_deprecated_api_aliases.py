@@ -74,7 +74,7 @@ def test_the_capabilities_of_an_old_adapter_use_the_current_names():
     assert capabilities.methods == ("is_leader", "transfer_leadership")
     assert (
         capabilities.method_locations["is_leader"]
-        == f"test_renamed_member_aliases.py:{Old.leads.__code__.co_firstlineno}"
+        == f"test_deprecated_api_aliases.py:{Old.leads.__code__.co_firstlineno}"
     )
 
 
