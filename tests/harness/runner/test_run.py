@@ -512,7 +512,7 @@ def test_restarted_node_exit_is_a_finding_and_the_run_continues(
     assert read_run_file(result, "history.jsonl")[-1]["t"] > 9 * SECOND
     if outcome == "violation":
         assert result.reasons[0].startswith(
-            "safety: exit: n2 ended" if crashed else "safety: exit: n2 could not start again"
+            "safety: exit: n2 exited" if crashed else "safety: exit: n2 could not start again"
         )
         assert "; its last lines: out of paper; exit status 3 at 3.0 s" in result.reasons[0]
 
