@@ -13,6 +13,7 @@ from pathlib import Path
 
 import msgspec
 
+from splitbrain.harness.adapters.add_sbin_to_path import add_sbin_to_path
 from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS, find_missing_programs
 from splitbrain.harness.outcome import Check
 from tests.support.document_steps import PAGES, Command, ExpectedOutput, FileEdit, NewFile, parse_steps
@@ -188,9 +189,9 @@ def _copy_repository(clone: Path) -> None:
 
 
 def _lacks_required_program(command: str) -> bool:
-    path = f"{os.environ['PATH']}:/usr/sbin"
+    add_sbin_to_path()
     programs = [program for argument, program in REQUIRED_PROGRAM_BY_ARGUMENT.items() if argument in command]
-    return not all(shutil.which(program, path=path) for program in programs)
+    return not all(shutil.which(program) for program in programs)
 
 
 def is_store_missing(command: str, output: str) -> bool:
