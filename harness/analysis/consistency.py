@@ -17,7 +17,7 @@ the other models; see `harness/adapters/consistency_levels.py`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
 
@@ -30,6 +30,7 @@ from splitbrain.harness.adapters.consistency_levels import (
     TRANSACTION_MODELS,
     choose_consistency_model_to_check,
 )
+from splitbrain.harness.analysis.final_state import LATE_UPDATE, check_final_state
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import is_read
 from splitbrain.workloads.invariant_check import check_invariants
@@ -80,12 +81,12 @@ def check_workload_history(workload: str, events: Events, store_consistency: str
     consistency = promised_consistency(workload, store_consistency)
     if consistency == WATCH_GUARANTEES:
         return _check_events(events, WORKLOADS[workload].judge(), check)
+    check_linearizability = partial(_check_linearizability, workload, check)
     if consistency == EVENTUAL:
-        events, consistency = drop_reads_before_heal(events), LINEARIZABLE
+        return check_final_state(events, check_linearizability)
     if consistency not in CONSISTENCY_MODELS:
         return _check_isolation_level(consistency, TRANSACTION_MODELS[WORKLOADS[workload].model], events, check)
 
-    check_linearizability = partial(_check_linearizability, workload, check)
     verdict = check_linearizability(events)
     if consistency == LINEARIZABLE or verdict.rule in RULES_FORBIDDEN_AT_EVERY_LEVEL:
         return verdict
@@ -147,10 +148,16 @@ def _check_isolation_level(level: str, model_name: str, events: Events, check: H
     verdict = _check_events(events, model, check)
     if verdict.verdict == "invalid" or (is_totally_available and model_name == "list-append"):
         return verdict
-    updates_and_final_reads = [_drop_read_steps_of_update(event) for event in drop_reads_before_heal(events)]
-    if is_totally_available:
-        updates_and_final_reads = _drop_overwritten_writes(updates_and_final_reads)
-    durability = _check_events(updates_and_final_reads, make_model(model_name), check)
+
+    def check_durability(updates_and_final_reads: Events) -> Verdict:
+        remaining = [_drop_read_steps_of_update(event) for event in updates_and_final_reads]
+        if is_totally_available:
+            remaining = _drop_overwritten_writes(remaining)
+        return _check_events(remaining, make_model(model_name), check)
+
+    durability = check_final_state(events, check_durability)
+    if durability.way == LATE_UPDATE:
+        return durability
     if durability.verdict == "invalid":
         how = "at all nodes alike" if is_totally_available else "in the order of real time"
         explanation = f"{level} may hold, but acknowledged updates must be durable, {how}. {durability.explanation}"
@@ -211,10 +218,13 @@ def _check_weaker_consistency(
     consistency: str, not_linearizable: Verdict, events: Events, check_linearizability: Callable[[Events], Verdict]
 ) -> Verdict:
     """Decides whether a history that is not linearizable satisfies a weaker consistency model."""
+    undecided_final_state = None
     if consistency in LEVELS_WITH_LINEARIZABLE_UPDATES:
-        updates_verdict = check_linearizability(drop_reads_before_heal(events))
-        if updates_verdict.verdict != "valid":
-            return updates_verdict
+        final_state = check_final_state(events, check_linearizability)
+        if final_state.verdict == "invalid":
+            return final_state
+        if final_state.verdict != "valid":
+            undecided_final_state = final_state  # A broken session guarantee would still be a violation.
     valid = Verdict(
         verdict="valid",
         way=consistency,
@@ -233,6 +243,8 @@ def _check_weaker_consistency(
             details = "; ".join(undecided) or "no result"
             reason = f"it is not linearizable, and its session guarantees are undecided: {details}"
             return Verdict(verdict="unknown", reason=reason, model=valid.model, operations=valid.operations)
+    if undecided_final_state is not None:
+        return undecided_final_state
     warning = f"not linearizable, which the store does not promise: {not_linearizable.explanation}"
     return msgspec.structs.replace(valid, warnings=[*valid.warnings, warning])
 
@@ -256,19 +268,3 @@ def _broken_session_verdict(base: Verdict, broken_guarantees: dict[str, dict[str
         reason=explanation,
         explanation=explanation,
     )
-
-
-def drop_reads_before_heal(events: Iterable[dict[str, Any]]) -> Events:
-    """Returns the history without the reads that were invoked before all faults had healed. All updates are kept."""
-    processes_in_early_read: set[int] = set()
-    remaining = []
-    for event in events:
-        if event["type"] == "invoke":
-            is_readonly = event.get("readonly") or is_read(event["f"], event["value"])
-            if is_readonly and not event.get("final"):
-                processes_in_early_read.add(event["process"])
-            else:
-                processes_in_early_read.discard(event["process"])
-        if event["process"] not in processes_in_early_read:
-            remaining.append(event)
-    return remaining

@@ -18,10 +18,10 @@ from splitbrain.harness.analysis.consistency import (
     LINEARIZABLE,
     SESSION_CONSISTENCY_LEVELS,
     check_remaining_invalid_keys,
-    drop_reads_before_heal,
     promised_consistency,
 )
 from splitbrain.harness.analysis.failure_signature import mask_variable_parts
+from splitbrain.harness.analysis.final_state import LATE_UPDATE, drop_reads_before_heal
 from splitbrain.harness.analysis.findings import MISSED_UPDATE, Finding
 from splitbrain.harness.analysis.pass_criteria import ADVICE_LOWER_RATE
 from splitbrain.harness.analysis.run_log import RunLog
@@ -46,7 +46,7 @@ def findings_from_verdict(log: RunLog, workload: str, verdict: Verdict) -> Itera
     if verdict.verdict == "unknown":
         evidence = verdict.reason
         was_cut_short = log.interrupted or log.findings_of_checks(Check.INFRASTRUCTURE_ERROR)
-        if not was_cut_short and verdict.model != MODEL_NAME and verdict.way != WATCH_ALGORITHM:
+        if not was_cut_short and verdict.model != MODEL_NAME and verdict.way not in {WATCH_ALGORITHM, LATE_UPDATE}:
             evidence += f"; {ADVICE_LOWER_RATE} or a shorter --time"
         yield Finding(Outcome.INCONCLUSIVE, Check.UNDECIDED, subject=workload, evidence=evidence)
     elif verdict.rule == rules.BROKEN_INVARIANT:

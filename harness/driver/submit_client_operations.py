@@ -9,6 +9,7 @@ import msgspec
 from splitbrain.harness.adapters.responding_node import RESPONDERS_FILE, get_corrected_responder, get_history_node
 from splitbrain.harness.adapters.validate_operation_results import UNACKNOWLEDGED
 from splitbrain.harness.analysis.consistency import SESSION_CONSISTENCY_LEVELS
+from splitbrain.harness.analysis.final_state import order_independent_repr
 from splitbrain.harness.cluster import ANY_NODE, Completion
 from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY, LoopState, ReadId
 from splitbrain.harness.driver.worker import Worker, build_request, classify_completion
@@ -131,9 +132,7 @@ def _track_successful_operation(loop: LoopState, invoked: Op, completed: Op, nod
     if not workload.is_read(invoked.f, invoked.value):
         loop.fault_timing.record_update(at_ns)
     elif loop.convergence_results is not None:
-        loop.convergence_results.setdefault(ReadId.from_op(invoked), set()).add(
-            _order_independent_repr(completed.value)
-        )
+        loop.convergence_results.setdefault(ReadId.from_op(invoked), set()).add(order_independent_repr(completed.value))
     if workload.final == DRAIN:
         _track_queue_contents(loop, completed)
     if workload.model == WATCH.model:
@@ -141,15 +140,6 @@ def _track_successful_operation(loop: LoopState, invoked: Op, completed: Op, nod
     if at_ns < loop.log.baseline_end_ns and completed.f == workload.final:
         loop.baseline_read_nodes.add(node)
     loop.fault_scheduler.record_event("op-ok", node, at_ns)
-
-
-def _order_independent_repr(value: Any) -> str:
-    """Returns a repr with sorted elements, because nodes may return the same set or map in different orders."""
-    if isinstance(value, list):
-        return repr(sorted(value, key=repr))
-    if isinstance(value, dict):
-        return repr(sorted(value.items()))
-    return repr(value)
 
 
 def _track_final_operation(loop: LoopState, invoked: Op, completed: Op, completion: Completion) -> None:

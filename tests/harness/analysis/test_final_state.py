@@ -1,0 +1,87 @@
+"""Tests the verdict when an update that timed out takes effect during the final reads of a store with stale reads."""
+
+from __future__ import annotations
+
+import pytest
+
+from splitbrain.checker import check
+from splitbrain.harness.analysis.consistency import check_workload_history
+
+
+def update(value, outcome="ok", *, key="r1"):
+    return {"f": "write", "key": key, "value": value, "type": outcome, "node": "n1"}
+
+
+def read(node, value, *, key="r1", final=False):
+    return {"f": "read", "key": key, "value": value, "type": "ok", "node": node, "final": final}
+
+
+def final_read(node, value, *, key="r1"):
+    return read(node, value, key=key, final=True)
+
+
+def make_history(operations, workload="register"):
+    """Builds a sequential history. Each update has a process of its own, and each node has one reading process."""
+    events = []
+    for number, operation in enumerate(operations):
+        is_read = operation["f"] == "read"
+        process = int(operation["node"][1:]) if is_read else 100 + number
+        completion = {**operation, "workload": workload, "process": process}
+        invocation = {**completion, "type": "invoke", "value": None if is_read else operation["value"]}
+        del invocation["node"]
+        for event in (invocation, completion):
+            if workload != "register":
+                event.update(f="txn", key="txn", value=[[event["f"][0], event["key"], event["value"]]])
+            events.append({**event, "t": 10 * len(events), "i": len(events)})
+    return events
+
+
+CONVERGED = [update(1), update(2), update(3, "info"), read("n1", 2), read("n2", 2)]
+LATE_UPDATE = [*CONVERGED, final_read("n1", 3), final_read("n2", 2)]
+
+
+@pytest.mark.parametrize(
+    "workload, consistency",
+    [("register", "stale reads"), ("register", "sequential"), ("txn-rw-register", "snapshot-isolation")],
+)
+@pytest.mark.parametrize(
+    "operations, expected",
+    [
+        pytest.param(LATE_UPDATE, "unknown", id="update reaches one node first"),
+        pytest.param([*CONVERGED, final_read("n1", 3), final_read("n2", 3)], "valid", id="update reaches all nodes"),
+        pytest.param([*CONVERGED, final_read("n1", 3), final_read("n2", 1)], "invalid", id="a node loses an update"),
+        pytest.param([*LATE_UPDATE, final_read("n1", 2)], "invalid", id="a node goes back"),
+        pytest.param(
+            [*CONVERGED, read("n1", 3), read("n3", 2), final_read("n3", 3), final_read("n2", 2)],
+            "invalid",
+            id="the nodes never agreed",
+        ),
+        pytest.param(
+            [*CONVERGED, final_read("n3", 3), final_read("n2", 2)], "invalid", id="no node changed its result"
+        ),
+        pytest.param(
+            [*CONVERGED, update(4), final_read("n1", 4), final_read("n2", 2)], "invalid", id="acknowledged update"
+        ),
+        pytest.param(
+            [update(7, key="r2"), *LATE_UPDATE, final_read("n2", None, key="r2")], "invalid", id="another key is lost"
+        ),
+    ],
+)
+def test_only_the_lag_after_a_late_update_is_allowed(operations, expected, workload, consistency) -> None:
+    assert check_workload_history(workload, make_history(operations, workload), consistency, check).verdict == expected
+
+
+def test_late_update_does_not_excuse_a_linearizable_store() -> None:
+    assert check_workload_history("register", make_history(LATE_UPDATE), "linearizable", check).verdict == "invalid"
+
+
+def test_late_update_does_not_hide_that_another_key_has_diverged() -> None:
+    diverged = [update(7, "info", key="r2"), final_read("n1", 7, key="r2"), final_read("n2", None, key="r2")]
+    verdict = check_workload_history("register", make_history([*LATE_UPDATE, *diverged]), "stale reads", check)
+    assert (verdict.verdict, verdict.key) == ("invalid", "r2")
+
+
+def test_late_update_does_not_hide_a_broken_session_guarantee() -> None:
+    goes_back = [update(7, key="r2"), update(8, key="r2"), read("n1", 8, key="r2"), read("n1", 7, key="r2")]
+    verdict = check_workload_history("register", make_history([*goes_back, *LATE_UPDATE]), "sequential", check)
+    assert (verdict.verdict, verdict.rule) == ("invalid", "monotonic-reads")
