@@ -70,6 +70,16 @@ class Patroni(System):
     }
     database_user = CLIENT_USER
 
+    def __init_subclass__(cls, **kwargs: Any) -> None:
+        """Lets a subclass's clients connect as the superuser, unless the subclass sets `database_user`.
+
+        A subclass that was written for release 0.2.0 may need the superuser's rights. It may also replace `begin`, in
+        which case nothing creates the clients' user.
+        """
+        super().__init_subclass__(**kwargs)
+        if not any("database_user" in vars(base) for base in cls.__mro__ if base is not Patroni):
+            cls.database_user = SUPERUSER
+
     def command(self, node: Node, nodes: Sequence[Node]) -> Sequence[object]:
         timing = {name: int(self.settings[name]) for name in ("ttl", "loop_wait", "retry_timeout")}
         mode, user = self.settings["synchronous"], {"username": SUPERUSER}

@@ -1,4 +1,4 @@
-"""Tests that the clients of the Patroni adapter cannot take the connections that Patroni itself needs."""
+"""Tests which database user the clients of the Patroni adapter and of its subclasses connect as."""
 
 from __future__ import annotations
 
@@ -22,6 +22,8 @@ from splitbrain.harness.adapters.stores.patroni import Patroni
 
 
 class Greedy(Patroni):
+    database_user = Patroni.database_user
+
     def connect(self, node, nodes):
         self.target = (node, nodes)
         return super().connect(node, nodes)
@@ -38,6 +40,22 @@ class Greedy(Patroni):
             psycopg.connect(host=client.info.host, port=client.info.port, user="postgres").close()
         super().write(client, key, value)
 """
+OLD_SUBCLASS = """
+# /// script
+# dependencies = ["psycopg[binary]>=3.1"]
+# ///
+from splitbrain.harness.systems.patroni import Patroni
+
+
+class Checkpointing(Patroni):
+    def begin(self, nodes):
+        with self.connect(nodes[0], nodes) as client:
+            client.execute("create table if not exists registers (key text primary key, value text)")
+
+    def write(self, client, key, value):
+        super().write(client, key, value)
+        client.execute("checkpoint")
+"""
 
 
 @pytest.mark.slow
@@ -48,5 +66,17 @@ def test_the_superuser_can_connect_while_clients_hold_all_their_connections(tmp_
     adapter_file = tmp_path / "greedy.py"
     adapter_file.write_text(GREEDY_ADAPTER)
     with open_test_cluster({"system": f"{adapter_file}:Greedy", "nodes": 2}, tmp_path, Recorder()) as cluster:
+        cluster.invoke("write", "x", 1, seconds=300)
+        assert cluster.invoke("read", "x", seconds=60) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.thorough
+@pytest.mark.timeout(900)
+def test_subclass_for_an_earlier_release_still_connects_as_the_superuser(tmp_path: Path) -> None:
+    skip_unless_installed("patroni")
+    adapter_file = tmp_path / "checkpointing.py"
+    adapter_file.write_text(OLD_SUBCLASS)
+    with open_test_cluster({"system": f"{adapter_file}:Checkpointing", "nodes": 2}, tmp_path, Recorder()) as cluster:
         cluster.invoke("write", "x", 1, seconds=300)
         assert cluster.invoke("read", "x", seconds=60) == 1
