@@ -135,13 +135,13 @@ def _split_by_key(history: History, target: str) -> dict[str, History]:
     operations_by_key: dict[Hashable, list[Op]] = {}
     for op in history:
         operations_by_key.setdefault(op.key, []).append(msgspec.structs.replace(op, key=None))
+    reserved = {format_frozen_value(key) for key in operations_by_key if not isinstance(key, str)}
     histories: dict[str, History] = {}
     for key, operations in operations_by_key.items():
-        if isinstance(key, str) and _path_for_key(target, key) not in histories:
-            path = _path_for_key(target, key)
-        else:
-            # The keys 7 and "7" would get the same file name. If that name is taken, the string keeps its quotes.
-            path = _path_for_key(target, format_frozen_value(key))
+        key_text = key if isinstance(key, str) else format_frozen_value(key)
+        # The keys 7 and "7" would get the same file name, so the string keeps its quotes.
+        while (path := _path_for_key(target, key_text)) in histories or (isinstance(key, str) and key_text in reserved):
+            key_text = format_frozen_value(key_text)
         histories[path] = History(operations)
     return histories
 

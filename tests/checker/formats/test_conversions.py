@@ -442,3 +442,15 @@ def test_named_processes_are_renumbered_for_formats_with_numeric_processes(tmp_p
     assert [op.process for op in load(tmp_path / "a.log")] == [0, 1, 2]
     with pytest.raises(HistoryError, match=r"no known suffix: expected one of .*\(parquet\), or --to"):
         convert(tmp_path / "a.jsonl", tmp_path / "a.xyz")
+
+
+@pytest.mark.parametrize("keys", [["7", 7], ['"7"', "7", 7], [7, "7", '"7"']])
+def test_keys_that_look_alike_get_separate_files(tmp_path: Path, keys: list[object]) -> None:
+    events = [
+        {"process": number, "type": event_type, "f": "write", "key": key, "value": number}
+        for number, key in enumerate(keys)
+        for event_type in ("invoke", "ok")
+    ]
+    convert_events(tmp_path, events, "h.json")
+    conversion = convert(tmp_path / "source.jsonl", tmp_path / "of-{key}.edn")
+    assert [[op.value for op in load(file)] for file in conversion.files] == [[number] for number in range(len(keys))]
