@@ -391,9 +391,12 @@ def _require_single_step(op: Op, model_name: str) -> Any:
     if op.f != REVOKE:
         steps = op.value.get("OperationsOnSuccess") or []
     if len(steps) != 1 or (steps[0].get("Put") or {}).get("LeaseID"):
-        reason = "it has several operations"
-        if op.f == REVOKE or steps:
+        if len(steps) > 1:
+            reason = "it has several operations"
+        elif op.f == REVOKE or steps:
             reason = "leases delete keys"
+        else:
+            reason = "it has no operation"
         raise HistoryError(f"{op.f}: {reason}, which only the model etcd can check, not {model_name}", op.line)
     if any(step.get("Type") != "range-operation" for step in op.value.get("OperationsOnFailure") or []):
         reason = "a branch for failed conditions"

@@ -250,6 +250,19 @@ def test_register_models_check_the_single_key_requests() -> None:
     assert to_register_operations(Op(process=0, f="write", invoked=0), "register") is None
 
 
+@pytest.mark.parametrize(
+    "steps, reason",
+    [
+        ([put("a", "1"), put("b", "2")], "it has several operations"),
+        ([put("a", "1", lease=5)], "leases delete keys"),
+        ([], "it has no operation"),
+    ],
+)
+def test_register_model_names_the_reason_for_rejecting_a_transaction(steps, reason) -> None:
+    with pytest.raises(HistoryError, match=reason):
+        check(history((txn(*steps), txn_response(2, *({} for _ in steps)))), make_model("register"))
+
+
 def test_a_failed_transaction_is_not_translated_as_its_success_branch() -> None:
     def failed_transaction(request: Request) -> Op:
         f, value = request
