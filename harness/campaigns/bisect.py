@@ -132,8 +132,6 @@ class _BisectSearch:
             if index is None:
                 break
             self._test_commit(index)
-        if self._posterior.first_bad_probabilities().argmax() == 0:
-            raise UsageError(f"{self._commits[0][0]} fails in the same way: choose an earlier revision as the good one")
 
     def _test_commit(self, index: int) -> None:
         """Replays the failing run on one commit, and records how often it failed, or that the commit cannot be tested.
@@ -168,6 +166,9 @@ class _BisectSearch:
         self._progress.print_message(f"{commit[:12]} {title}: skipped: {skip_reason}")
 
     def build_bisect_result(self, error_probability: float, *, interrupted: bool) -> BisectResult:
+        """Summarizes the search so far. Raises `UsageError` if the good commit is the likeliest first bad one."""
+        if self._posterior.failures[0] and self._posterior.first_bad_probabilities().argmax() == 0:
+            raise UsageError(f"{self._commits[0][0]} fails in the same way: choose an earlier revision as the good one")
         probabilities = self._posterior.first_bad_probabilities().tolist()
         failures, passes = self._posterior.failures.tolist(), self._posterior.passes.tolist()
         tested = [

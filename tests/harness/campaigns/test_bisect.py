@@ -79,6 +79,17 @@ def test_good_revision_that_fails_too_is_a_usage_error(rate: float) -> None:
         bisect_with_random_failures(GOOD_COMMIT_INDEX, Random(1), rate=rate)
 
 
+def test_interrupt_after_the_good_revision_has_failed_is_the_same_usage_error() -> None:
+    def fail_until_interrupted(commit: str, _first_salt: int, times: int) -> ReplayStatistics:
+        if commit != "good":
+            raise KeyboardInterrupt
+        runs = [make_result_for_unstarted_run(Plan(), "stale read", Outcome.VIOLATION)]
+        return ReplayStatistics("sim", None, times, times, 0, 0, 0, wilson_interval(times, times), {}, (), (), runs)
+
+    with pytest.raises(UsageError, match="good fails in the same way"):
+        bisect_commits("good", COMMITS, "sim", fail_until_interrupted, 0.01, SilentProgress())
+
+
 def test_untestable_good_revision_is_a_usage_error() -> None:
     with pytest.raises(UsageError, match="the good revision good cannot be tested: it does not start"):
         bisect_with_random_failures(3, Random(1), untestable={GOOD_COMMIT_INDEX})
