@@ -62,7 +62,8 @@ def test_player_can_cause_stale_read_in_browser_only_with_the_bug(browser: Brows
         page.wait_for_function("document.querySelector('#verdict').textContent")
         assert page.inner_text("#verdict").startswith(verdict)
         page.close()
-    assert console_errors == []
+    # Chromium aborts requests whenever another test creates a Docker network. The page repeats such a request.
+    assert [error for error in console_errors if "ERR_NETWORK_CHANGED" not in error] == []
 
 
 def test_invalid_action_is_rejected_and_the_game_continues() -> None:
