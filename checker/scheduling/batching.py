@@ -1,6 +1,6 @@
-"""Checks many small objects of a large history in one compiled search.
+"""Checks many keys with few operations each in one compiled search.
 
-For a small object, setting up a search costs far more than running it, so batching saves most of the time.
+For such a key, setting up a search costs far more than running it. Sharing one search therefore saves most of the time.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ _OPS_PER_BATCH = 1 << 13
 
 
 def check_in_batches(model: Model, checks: Sequence[KeyCheck], meter: BudgetMeter) -> Iterator[list[KeyCheck]]:
-    """Checks many small objects together in one search, which is much faster than one search per object.
+    """Checks many small keys together in one search, which is much faster than one search per key.
 
-    Each object that is proved valid gets that result in its `KeyCheck`, and these are yielded batch by batch. All other
-    objects are left unchanged, for the caller to check one by one.
+    After each batch, yields the keys that were proved valid, with the result recorded in their `KeyCheck`. The caller
+    must check all other keys one by one.
     """
     if type(model).assignment is Model.assignment:
         return

@@ -24,7 +24,10 @@ from ..verdict import INVALID, UNKNOWN, VALID, GaveUp, Invalid, Outcome, Valid
 
 
 class KeyResult(msgspec.Struct):
-    """The outcome and the cost of one attempt to check an object. A `Valid` outcome has no witness here."""
+    """The outcome and the cost of one attempt to check a key.
+
+    To save memory, a `Valid` outcome does not include the linearization that was found.
+    """
 
     outcome: Outcome
     algorithm: str = ""
@@ -61,8 +64,9 @@ class KeyCheck(msgspec.Struct):
 
     @property
     def reason(self) -> str:
-        """The reason why the object is undecided, including its most concurrent period. It is "" if the object is
-        decided.
+        """Explains why the check of this key reached no verdict, or returns "" if it did reach one.
+
+        Where possible, the text also names the part of the history with the most concurrent operations.
         """
         outcome = self.result.outcome
         if not isinstance(outcome, GaveUp):
@@ -140,21 +144,21 @@ def _run_key_algorithms(model: Model, operations: Sequence[Op], meter: BudgetMet
 
 
 def describe_most_concurrent_window(operations: Sequence[Op], position: int) -> str:
-    """Describes the busiest period of a history, to tell the user why the linearizability search was too expensive.
+    """Describes the most concurrent part of a history, to tell the user why the search was too expensive.
 
-    The history is cut into periods (windows) at the moments when no operation is running. The search orders each window
-    on its own, and carries over only the set of possible states. So its cost is the sum over the windows, and the
-    window with the most concurrent operations is the likely cause.
+    The history is cut into windows at the moments when no operation is running. The search handles one window at a
+    time, so the window with the most concurrent operations probably cost the most.
 
-    Only windows that start no later than `position` are considered. `operations` must be in invocation order. Returns
-    "" if there is no such window.
+    Windows that start after the event `position` are ignored. Returns "" if no window is left. `operations` must be in
+    invocation order.
     """
     returned = _return_positions(operations)
     if isinstance(operations, SelectedOperations):
         invoked = operations.columns.invoked
     else:
         invoked = np.array([op.invoked for op in operations], np.int64)
-    # A period ends when no operation is running. An indeterminate operation runs forever, so it is left out here.
+    # Cut the history into windows at the moments when no operation is running. Leave out indeterminate operations,
+    # because they never return and would prevent every later cut.
     is_completed = returned != NEVER
     starts, ends = invoked[is_completed], returned[is_completed]
     latest_earlier_end = np.concatenate([[-1], np.maximum.accumulate(ends)])[:-1]
@@ -163,7 +167,8 @@ def describe_most_concurrent_window(operations: Sequence[Op], position: int) -> 
     if not len(window_starts):
         return ""
 
-    # Ignore the busy periods that begin after `position`. `stop` is the index of their first operation.
+    # Ignore the windows of overlapping operations that begin after the event `position`. Only the operations before the
+    # index `stop` are kept.
     stop = len(starts)
     later_window_starts = np.flatnonzero(opens_window & (starts > position))
     if len(later_window_starts):
@@ -173,7 +178,7 @@ def describe_most_concurrent_window(operations: Sequence[Op], position: int) -> 
     sizes = np.diff(np.append(window_starts, stop))
     window_ends = np.maximum.reduceat(ends[:stop], window_starts)
 
-    # Pick the period with the highest concurrency. On a tie, pick the one with more operations, then the later one.
+    # Pick the window with the most operations running at once. On a tie, prefer the larger one, then the later one.
     hardest = int(np.lexsort((sizes, peak_concurrency))[-1])
     first_event = int(starts[window_starts[hardest]])
     last_event = int(window_ends[hardest])

@@ -1,6 +1,7 @@
-"""Decides in which order the objects of a history are checked, divides the budget among them, and reports progress.
+"""Decides in which order the keys of a history are checked, and reports progress.
 
-The budget is divided in the same way for this process and for workers. `check_single_key.py` checks a single object.
+It also divides the budget of time and search steps among the keys. The same rules apply whether a key is checked in
+this process or in a worker. `check_single_key.py` checks a single key.
 """
 
 from __future__ import annotations
@@ -71,17 +72,18 @@ class KeyScheduler:
 
     def _run_full_search_pass(self) -> None:
         if self._meter.seconds_left() == 0:
-            # No time is left. Trying again would only replace each key's reason for "unknown" with a less useful one.
+            # No time is left, so skip the full search. It would stop at once, and overwrite the explanation of why each
+            # key is undecided with a less useful one.
             return
         self._check_each_object_once(self._undecided_checks(), hard=True)
         if len(self._checks) > 1 and self._worker_count > 1:
-            # Each worker gets only a share of the memory budget, so a key may have run out just for that reason.
-            # Retry such keys in this process with the whole memory budget, so that using workers costs no verdicts.
+            # A key may have run out of memory only because each worker gets just a share of the memory budget. So retry
+            # such keys in this process, with the whole memory budget.
             retries = [check for check in self._undecided_checks() if check.result.out_of_memory]
             self._check_in_process(retries, self._divide_budget(len(retries)), hard=True, until_seconds=math.inf)
 
     def _check_each_object_once(self, checks: Sequence[KeyCheck], *, hard: bool) -> None:
-        """Makes one attempt at each object: in this process at first, and in workers if that takes long."""
+        """Checks each key once. Starts in this process, and hands the remaining keys to workers if that is slow."""
         make_share = self._divide_budget(len(checks))
         until_seconds = math.inf
         if self._worker_count != 1:
@@ -96,10 +98,9 @@ class KeyScheduler:
     def _check_in_process(
         self, checks: Sequence[KeyCheck], make_share: Callable[[int], BudgetMeter], *, hard: bool, until_seconds: float
     ) -> Sequence[KeyCheck]:
-        """Checks the objects one by one in this process. Returns the ones that should go to worker processes instead.
+        """Checks the keys one by one in this process. Returns the keys that are left for worker processes to check.
 
-        It hands over once `until_seconds` have elapsed, provided that several objects remain and workers can be
-        started.
+        Keys are left over only if `until_seconds` have elapsed, several keys remain, and workers can be started.
         """
         can_use_workers: bool | None = None
         for index, check in enumerate(checks):
@@ -117,10 +118,11 @@ class KeyScheduler:
         return ()
 
     def _divide_budget(self, check_count: int) -> Callable[[int], BudgetMeter]:
-        """Returns a function that hands out the budget for the next object, given the number of unfinished objects.
+        """Returns a function that gives the next key its share of the budget, given how many keys are unfinished.
 
-        Steps are divided equally up front, so that a share does not depend on when or where its object is checked.
-        Seconds are divided when each object starts, among the unfinished objects and according to the parallelism.
+        The budget limits both search steps and time. Every key gets the same number of steps, no matter when or where
+        it is checked. A key's time is computed when its check starts. For example, with 60 s left, 6 unfinished keys
+        and 2 workers, the key gets 20 s.
         """
         meter = self._meter
         if check_count == 1:
@@ -139,7 +141,7 @@ class KeyScheduler:
         return make_share
 
     def _record_key_result(self, check: KeyCheck, *, hard: bool) -> None:
-        """Marks a key as finished if it has a verdict, or if the expensive searches (`hard`) were already tried."""
+        """Marks a key as finished if it has a verdict, or if this was the last attempt to check it (`hard`)."""
         if hard or check.verdict != UNKNOWN:
             self._mark_finished([check])
 
@@ -151,7 +153,7 @@ class KeyScheduler:
             self._report_progress()
 
     def _report_progress(self) -> None:
-        """Reports the finished objects, plus the fraction of the object that this process is checking."""
+        """Reports how many keys and operations are done. Partial progress on the current key counts too."""
         assert self._on_progress is not None
         operations_done = self._finished_op_count
         if self._current is not None:

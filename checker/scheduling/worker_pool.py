@@ -1,13 +1,12 @@
-"""Checks the objects of a large history in worker processes. If a worker dies or times out, its object is undecided.
+"""Checks the keys of a large history in worker processes. If a worker dies or times out, its key gets no verdict.
 
-Workers run under a memory limit, and are killed at their deadline because not every algorithm checks the clock.
+Each worker has a memory limit. It is killed at its deadline, because not every algorithm checks the clock.
 
-Workers are forked where that is safe, which is on Linux while this process has a single thread: a lock held by another
-thread would stay locked in the child forever. A forked worker inherits the history. Otherwise workers are spawned, but
-only on request, and their operations are sent to them.
+Workers are forked where that is safe (see `can_fork`), and then inherit the history. Elsewhere they start as new Python
+processes and get their operations through a pipe. This happens only if the user explicitly asked for workers.
 
-A worker ignores Ctrl-C, which its parent handles. It does not outlive its parent: on Linux the kernel kills it (see
-PR_SET_PDEATHSIG in prctl(2)), and elsewhere it exits when its pipe is closed.
+A worker ignores Ctrl-C, which its parent handles. When the parent exits, Linux kills the worker (see PR_SET_PDEATHSIG
+in prctl(2)). On other systems, the worker exits when its pipe is closed.
 """
 
 from __future__ import annotations
@@ -49,7 +48,10 @@ numba loads, one of which hangs forever if an allocation fails."""
 
 
 class _KeyTask(NamedTuple):
-    """Asks a worker to check the object at `check_index`. `operations` is None if the worker has inherited them."""
+    """A request to a worker to check one key. `check_index` is the key's index in the pool's list of checks.
+
+    `operations` is None for a forked worker, which already has the history in its memory.
+    """
 
     check_index: int
     budget: Budget
@@ -79,15 +81,19 @@ def count_available_cores() -> int:
 
 
 def can_fork() -> bool:
-    """Checks whether it is safe to fork right now."""
+    """Returns whether it is safe to fork right now, which requires Linux and a single thread.
+
+    If another thread held a lock during the fork, the lock would stay locked in the child forever.
+    """
     return sys.platform == "linux" and threading.active_count() == 1
 
 
 def can_use_workers(model: Model, *, requested: bool) -> bool:
-    """Checks whether workers can be started. If they cannot be forked, the caller must have `requested` them.
+    """Returns whether worker processes can be used.
 
-    A spawned process imports the main module again, so a script without an `if __name__ == "__main__"` guard would do
-    all its work twice.
+    Where forking is not possible, each worker starts as a new Python process, which imports the main script again. A
+    script without an `if __name__ == "__main__"` guard would then do all its work twice. So such workers are used only
+    if the user asked for workers (`requested`).
     """
     if multiprocessing.current_process().daemon:
         return False  # This process is a worker itself, and daemonic processes may not have children.
@@ -126,9 +132,9 @@ class KeyWorkerPool:
         self._running: dict[Connection, _RunningTask] = {}
 
     def run(self, make_share: Callable[[int], BudgetMeter], on_result: Callable[[KeyCheck], None]) -> None:
-        """Checks every object, and calls `on_result` for each as soon as it has a result.
+        """Checks every key, and calls `on_result` as soon as a key's result arrives.
 
-        `make_share` takes the number of unfinished objects, and returns the meter for the next one.
+        `make_share` returns the budget for the next key, given how many keys are unfinished.
         """
         pending = list(reversed(range(len(self._checks))))
         try:

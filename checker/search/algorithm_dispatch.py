@@ -1,8 +1,11 @@
-"""Runs the search algorithms on one object: in plain Python if the history is small, and compiled otherwise.
+"""Runs the linearizability searches on one key: in plain Python for a small history, and with numba for a large one.
 
-The depth-first search and the sweep are each implemented twice, because one source cannot serve both purposes. Loading
-the compiled versions takes a second, and their source is fifteen times slower than the plain versions when it is
-interpreted. The plain versions are also the reference in tests, and only the plain sweep can return a linearization.
+The depth-first and the breadth-first search each exist in both forms, because neither form suits every history. Loading
+the numba code takes a second, which is too long for a small history. Running the numba code uncompiled does not help,
+because it is then fifteen times slower than the plain Python code.
+
+The plain Python searches are also the reference in tests. The breadth-first search can return a linearization only in
+its plain Python form.
 """
 
 from __future__ import annotations
@@ -88,7 +91,10 @@ class ObjectSearch:
         return bool(open_counts.max(initial=0) > SLOT_COUNT)
 
     def check_info_ops(self) -> Outcome:
-        """Returns Invalid if a value was observed before its only writer, an indeterminate operation, was invoked."""
+        """Returns Invalid if a read saw a value too early: before the only write of that value began.
+
+        Only indeterminate writes, such as those that timed out, are covered. Returns `GaveUp` if there is no such read.
+        """
         return self._refutation or GaveUp("no value was observed before its writer was invoked")
 
     def check_zones(self) -> Outcome:
@@ -100,7 +106,10 @@ class ObjectSearch:
     def run_depth_first(
         self, meter: BudgetMeter, limit: int, *, oldest_first: bool = False, patience: int = NO_LIMIT
     ) -> Outcome:
-        """Runs the depth-first search, which gives up after `limit` nodes or `patience` nodes without progress."""
+        """Runs the depth-first search.
+
+        The search gives up after visiting `limit` nodes in total, or `patience` nodes in a row without progress.
+        """
         if not self.compiled:
             return depth_first.run_depth_first_search(
                 self._plain_problem, meter, limit, oldest_first=oldest_first, patience=patience
@@ -113,7 +122,7 @@ class ObjectSearch:
         return self._to_outcome(result)
 
     def run_sweep(self, meter: BudgetMeter, limit: int, *, width: int = 0, relaxed: bool = False) -> Outcome:
-        """Runs the breadth-first search. Gives up if one event leaves more than `limit` partial linearizations."""
+        """Runs the breadth-first search. Gives up if it must track more than `limit` possible orders at once."""
         if relaxed and not (self.compiled and self.arrays.has_assignment_form):
             limit = min(limit, _MAX_RELAXED_CONFIGURATIONS)
         if self.compiled:

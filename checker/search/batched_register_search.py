@@ -1,19 +1,17 @@
-"""Checks many small registers in one search by concatenating their histories (requires numba).
+"""Checks many small registers in one search by joining their histories into one (requires numba).
 
-The histories are placed one after another in time, as if they all belonged to a single register. The result is called a
-*batch*. The values are renumbered so that no two objects share one. Each object's part starts with a write of its
-initial value that overlaps no other operation.
+The histories are placed one after another in time, as if they all belonged to a single register. This joined history is
+called a batch. The values are renumbered so that no two registers share a value. Each register's part starts with an
+added write of its initial value, which overlaps no other operation.
 
-A batch is linearizable if and only if each of its objects is:
+A batch is linearizable if and only if every register in it is:
 
-- The concatenation of the objects' linearizations is a linearization of the batch.
-- A linearization of the batch, restricted to one object, is a linearization of that object. The state that an operation
-  requires was produced by an update of the same object, or by that object's initial write, which precedes all of the
-  object's operations. No other update of the object lies between the producer and the operation.
+- If each register has a valid order, then these orders, one after another, are a valid order of the batch.
+- If the batch has a valid order, then removing the other registers' operations leaves a valid order of one register.
+  This is because registers share no values, so each read sees a write to its own register.
 
-The same holds for every prefix of a batch. So if the search cannot get past some return, all objects before the one
-with that return are linearizable. That object is left to be checked individually, and the search continues with the
-objects after it.
+The same argument applies to any prefix of a batch. So if the search gets stuck in the fifth register, the first four
+are linearizable. The fifth is left for a separate check, and the search continues with the sixth.
 """
 
 from __future__ import annotations
@@ -50,9 +48,8 @@ def find_linearizable_registers(
 ) -> list[bool] | None:
     """Checks many small registers in one search, and returns for each whether it was proved linearizable.
 
-    False means undecided, not invalid.
-
-    Returns None if the model has no assignment form. Raises `OutOfBudgetError`.
+    False means undecided, not invalid. Returns None if the model cannot describe every operation as a plain read, write
+    or cas. Raises `OutOfBudgetError` if the budget runs out.
     """
     is_valid = np.zeros(len(objects), np.bool_)
     concatenation = _build_batch(model, objects)
@@ -78,7 +75,8 @@ def find_linearizable_registers(
                 objects_passed = search_meter.progress[0] // positions_per_object
             searched_objects = np.unique(object_of_op)
             is_valid[searched_objects[searched_objects < objects_passed]] = True
-            # The search found no way past one object. Leave it undecided, and search again from the next one.
+            # If the search got stuck in one register's history, leave that register undecided and continue with the
+            # next.
             is_remaining = object_of_op > objects_passed
         batch = batch.select(np.flatnonzero(is_remaining), batch.returned)
         restarts += 1
@@ -88,8 +86,8 @@ def find_linearizable_registers(
 def _build_batch(model: Model, objects: Sequence[SelectedOperations]) -> tuple[ProblemArrays, int] | None:
     """Joins the histories of several registers, one after another in time, into the history of a single register.
 
-    Returns that history and the number of event positions that each register takes up in it. Returns None unless
-    `Model.assignment` describes every operation as a plain read, write or cas.
+    Returns the joined history and a stride: the events of register i are numbered from i * stride. Returns None if the
+    model cannot describe every operation as a plain read, write or cas.
     """
     columns, object_of_row = concatenate_object_columns(objects)
     arrays = encode_register_history_as_arrays(model, columns)
@@ -104,10 +102,12 @@ def _build_batch(model: Model, objects: Sequence[SelectedOperations]) -> tuple[P
     produces = np.where(arrays.produces == NONE, NONE, state_offsets + arrays.produces)
     requires = np.concatenate([np.full(len(objects), NONE), requires])
     produces = np.concatenate([all_objects * arrays.state_count + arrays.initial_state, produces])
-    # Start in a dummy state that belongs to no object, since each object begins by writing its own initial value.
+    # The joined history starts with a dummy value that no operation reads. The real initial value of each register
+    # comes from the write that was added at the start of its history.
     initial_state, state_count = renumber_states(requires, produces, len(objects) * arrays.state_count)
 
-    # The first two positions of each object are the invocation and the return of its initial write.
+    # Reserve two extra events at the start of each register's history. They are the invocation and the return of an
+    # added write that sets the register's initial value.
     last_position = int(max(arrays.invoked.max(initial=0), arrays.returned[arrays.returned != NEVER].max(initial=0)))
     positions_per_object = last_position + 3
     position_offsets = object_of_op * positions_per_object + 2

@@ -1,21 +1,15 @@
 """Implements the inner loops of the breadth-first linearizability search, in a form that numba can compile.
 
-`compiled_breadth_first_search.py` allocates the arrays and calls these loops.
+The search goes through the history event by event, and keeps a set of search states. Each search state describes one
+way to linearize the operations so far. `breadth_first_search.py` has the same algorithm in plain Python, and explains
+why it is correct. `encode_operations_as_integers.py` lists the pruning rules. `compiled_breadth_first_search.py`
+allocates the arrays and calls these loops.
 
-This is the algorithm of `breadth_first_search.py`, which defines configurations and explains why the sweep is exact.
-`encode_operations_as_integers.py` lists the numbered reductions. Each reduction is restated here at the code that
-relies on it.
+An operation is *open* from its invocation until its return. While it is open, it has a small, reusable number called
+its *slot*. A set of open operations is stored as a bit mask, in which bit i stands for the operation in slot i.
 
-When the compiled code cannot continue, it returns a status and may be called again. The next call either restarts the
-current event, or resumes with the partial linearization (path) that was being extended. Extending a path twice is
-harmless, because the extensions from the first attempt are recognized as duplicates.
-
-An operation is *open* from its invocation to its return. During that time it has a *slot*, a small number that is
-reused afterwards. A set of open operations is stored as a bit mask, with bit i for the operation in slot i. The loops
-visit the members of such a set with `lowest_set_bit(mask)`, followed by `mask &= mask - 1`, which clears that bit.
-
-A *move* is a column of `SweepMemory.moves`. The first `SLOT_COUNT` columns belong to the slots of the open operations.
-Each further column belongs to a *group*, which consists of identical indeterminate (info) operations.
+Indeterminate operations never return, so they get no slot. Identical ones, such as several timed-out write(1), form a
+*group* and are only counted.
 """
 
 from __future__ import annotations
@@ -37,58 +31,77 @@ from .numba_helpers import (
 )
 
 # The compiled functions return one of these status codes.
+#
+# If the search stops early, the caller may deal with the cause and call it again. Some work may then be repeated. That
+# is harmless, because the search drops duplicate search states.
 CONTINUE = 0  # An inner function completed its work. The entry point never returns this status.
 FINISHED = 1  # All requested events were processed.
-# An operation returned but cannot be linearized. The search states from before that return are left unchanged.
+# No valid order includes the operation that just returned, so the search has failed. The arrays still hold the search
+# states from before this return.
 IMPOSSIBLE = 2
-MISSING_TRANSITION = 3  # The caller must ask the model for the next state after (MISSING_STATE, MISSING_CLASS).
+# The search needs a result of the model that is not cached yet. The caller must compute it in Python, for the state and
+# the operation stored in `scalars[MISSING_STATE]` and `scalars[MISSING_CLASS]`.
+MISSING_TRANSITION = 3
 PAUSED = 4  # The sweep paused so that the caller can check the budget.
 OUT_OF_SLOTS = 5  # More than SLOT_COUNT operations are open.
 OUT_OF_ROWS = 6  # The array of search states is full.
-# A new kind of indeterminate operation, such as the first timed-out write(7), found no free column in `moves`.
+# There are too many different indeterminate operations to track. Each distinct one, such as a timed-out write(7), needs
+# a column in the array `SweepMemory.moves`.
 OUT_OF_GROUPS = 7
-COUNTER_OVERFLOW = 8  # A search state would use more than MAX_COUNTER interchangeable indeterminate operations.
+# A 16-bit counter would overflow, because one order uses more than MAX_COUNTER identical indeterminate operations.
+COUNTER_OVERFLOW = 8
 
-# Row indices of the array `SweepInput.by_class`, which has one column per class of interchangeable operations.
-OPEN_UPDATES = 0  # This row holds the bit mask of the running updates of one kind, such as all running write(3).
-# The column of `SweepMemory.moves` that tracks this class's indeterminate operations, or NONE if it has none.
+# Row indices of the array `SweepInput.by_class`. The array has one column per class, which is a set of identical
+# operations such as all write(3).
+OPEN_UPDATES = 0  # For each distinct update, such as write(3): a bit mask of the calls that are still running.
+# For each distinct operation, such as write(3): the column of `SweepMemory.moves` that counts its timed-out calls. The
+# entry is NONE if there are no such calls.
 GROUP_MOVE = 1
 BY_CLASS_ROWS = 2
 
 # Column indices of the array `SweepMemory.rows`, in which each row is one search state (configuration).
 STATE = 0
 DONE = 1  # This column holds the bit mask of the open operations that are linearized.
-# This column holds the bit mask of the running writes that can still be inserted just before a write in the past.
-# That other write then overwrites them at once, so the insertion changes nothing that any operation has seen.
+# This column holds a bit mask of the running writes that may already have happened without anyone seeing them.
+#
+# For example, suppose that the search linearizes write(2) while write(1) is running. Then write(1) could have happened
+# just before write(2) and been overwritten at once. So write(1) is "hideable": the search can later count it as done
+# without changing the register's value.
 HIDEABLE = 2
-UNOBSERVED = 3  # 1 if a partial linearization in the queue ends with an update whose effect no operation has seen yet.
+# This column holds a flag. It is set if the order built so far ends with an update whose value nothing has read yet.
+UNOBSERVED = 3
 NEXT = 4  # The index of the next row in a linked list of rows.
 # The columns from here on count how many indeterminate operations of each kind the search state has linearized.
 USED = 5
-# To save memory, two columns double as scratch space while the search states after a return are thinned out.
-# One then marks the redundant states. The other holds the total of linearized indeterminate operations.
+# To save memory, two columns are reused while the search discards unneeded search states. The first then flags a search
+# state as redundant. The second counts the indeterminate operations that the search state has linearized.
 _IS_DOMINATED = UNOBSERVED
 _TOTAL_USED = NEXT
 
 # Row indices of the array `SweepMemory.moves`, which describes the operations that could be linearized next.
-# It has one column per open operation, followed by one per group of interchangeable indeterminate operations.
-CLASS = 0  # The operation's class number (all write(3) share one, for example), or NONE if the column is unused.
+#
+# Each of the first `SLOT_COUNT` columns describes one running operation. Each further column describes a group of
+# identical indeterminate operations. A variable named `move` holds a column index.
+# This row holds a number that identical operations share, such as all write(3). It is NONE in an unused column.
+CLASS = 0
 RETURN = 1  # The position of an open operation's return.
-# This row holds the bit mask of the running updates that do the same as the column's operation but return earlier, and
-# so are linearized first.
+# This row holds, for each update, a bit mask of the running updates that must be linearized before it. For example, of
+# two concurrent calls of write(1), the call that returns earlier must go first.
 GOES_AFTER = 2
 KIND = 3  # For indeterminate operations: whether they are plain writes or other updates, as an `OpKind`.
-# How many indeterminate operations of this kind have been invoked so far.
-# Those that all search states have already linearized are subtracted, because they offer no choice any more.
+# This row counts identical indeterminate operations, such as the timed-out calls of write(1) so far. A call stops
+# counting once every search state has linearized it.
 AVAILABLE = 4
 MOVE_ROWS = 5
 
 NO_MOVE = -1
 
-# Row indices of the array `SweepMemory.states`, which tracks the operations that expect each value of a register.
-# The array has one column per model state, and is used only for register-like models.
-# Values that no remaining read or cas expects are indistinguishable, so they all share one extra last column.
-REQUIRED_BY_OPEN = 0  # This row holds the bit mask of the open operations that require the state.
+# Row indices of the array `SweepMemory.states`, which is used only for registers and similar models.
+#
+# The array has one column per register value. The column records which operations need the register to hold that value,
+# as a read of 1 needs 1. An extra last column stands for all values that no operation needs any more.
+# For each register value: a bit mask of the running operations that need the register to hold that value.
+REQUIRED_BY_OPEN = 0
 # How many of the indeterminate operations invoked so far expect this value, as cas(1, 2) expects 1.
 REQUIRED_BY_INFO = 1
 REQUIRED_BY_FUTURE = 2  # How many operations later in the history expect this value, as a read of 1 expects 1.
@@ -109,18 +122,18 @@ CAPACITY = 8  # The maximum number of search states that can be held between two
 EVENT = 9  # This entry holds the index of the current event.
 PHASE = 10  # How far the current return event has been processed: NOT_STARTED, _EXTENDING or _PRUNING.
 FRONTIER_SIZE = 11
-REACHED_COUNT = 12  # The number of search states found so far that are possible after the current return event.
+REACHED_COUNT = 12  # How many search states have been found so far that include the operation that is now returning.
 QUEUE_SIZE = 13
 CURSOR = 14  # The index of the next search state to process, so that the search can resume after a pause.
 GENERATION = 15  # Hash table entries carry this number, so incrementing it empties the hash tables at no cost.
 STEPS = 16  # The steps taken in this call of `run_frontier_sweep`.
-# Indices into `SweepMemory.scalars`. The entry at each of these indices is a bit mask of open operations: all of them,
-# the read-only ones, and the writes that ignore the old state (blind writes).
+# Indices of three bit masks in `SweepMemory.scalars`. OPEN has all running operations, and READERS has the running
+# reads. BLIND_WRITES has the running writes that ignore the old value.
 OPEN = 17
 READERS = 18
 BLIND_WRITES = 19
-# The entry at this index is the bit mask of the open operations that are legal in every state. It is used only for
-# register-like models.
+# Index of a bit mask in `SweepMemory.scalars`, used only for registers and similar models. The mask has the running
+# operations that can succeed whatever value the register holds, such as plain writes.
 UNCONDITIONAL = 20
 # Indices into `SweepMemory.scalars` that tell the caller which state transition the model must compute.
 MISSING_STATE = 21
@@ -216,7 +229,8 @@ def run_frontier_sweep(
         if status != CONTINUE:
             return status
         scalars[EVENT] += 1
-        # Most events take one pass over the current search states. Charge one budget step per 16 of them.
+        # Count the work against the budget. An event usually loops once over all search states, so it costs one step
+        # plus one more for every 16 search states.
         scalars[STEPS] += 1 + (scalars[FRONTIER_SIZE] >> 4)
         if scalars[STEPS] >= max_steps:
             return PAUSED
@@ -261,10 +275,12 @@ def _process_invocation(inputs: SweepInput, memory: SweepMemory, index: int) -> 
 
 @compile_numba_helper
 def _linearize_new_reader(memory: SweepMemory, slot: int) -> bool:
-    """Linearizes a newly invoked read at once, in every search state that matches the read's result.
+    """Linearizes a newly invoked read immediately, in every search state whose value matches the read's result.
 
-    This loses no linearization, because a read does not change the state. Returns False, and changes nothing, if the
-    model must first compute a state transition.
+    Waiting would gain nothing, because a read does not change the value.
+
+    Returns False, and changes nothing, if a result of the model is not in the cache. The Python caller must then add
+    it.
     """
     scalars, rows = memory.scalars, memory.rows
     frontier_size = scalars[FRONTIER_SIZE]
@@ -281,9 +297,10 @@ def _linearize_new_reader(memory: SweepMemory, slot: int) -> bool:
 
 @compile_numba_helper
 def _order_within_class(by_class: Int64Array, moves: Int64Array, op_class: int, slot: int) -> None:
-    """Records the order in which a newly invoked update and its equivalent running updates must be linearized.
+    """Fixes the order between a newly invoked update and the identical updates that are still running.
 
-    For example, of two concurrent write(1), the one that returns first goes first. Indeterminate operations go last.
+    For example, if two calls of write(1) overlap, the call that returns first is linearized first. A call that timed
+    out is linearized last.
     """
     bit = 1 << slot
     others = by_class[OPEN_UPDATES, op_class]
@@ -405,7 +422,7 @@ def _clear_if_done_everywhere(scalars: Int64Array, rows: Int64Array, slot: int) 
 def _discard_used_info_ops(memory: SweepMemory, by_class: Int64Array) -> None:
     """Stops tracking the indeterminate operations that all search states have already linearized.
 
-    They offer the search no choice any more. A group with no operations left frees its column of `moves`.
+    The search has nothing left to decide about these operations, and forgetting them frees space in `memory.moves`.
     """
     scalars, rows, moves = memory.scalars, memory.rows, memory.moves
     for move in range(SLOT_COUNT, moves.shape[1]):
@@ -432,7 +449,7 @@ def _discard_used_info_ops(memory: SweepMemory, by_class: Int64Array) -> None:
 
 @compile_numba_helper
 def _start_closure(memory: SweepMemory, target: int) -> bool:
-    """Starts to process a return event by queueing the current search states. Returns False if the arrays are full."""
+    """Begins the work on a return event by queueing the current search states. Returns False if the arrays are full."""
     scalars, rows = memory.scalars, memory.rows
     bit = 1 << target
     scalars[GENERATION] += 1
@@ -444,8 +461,9 @@ def _start_closure(memory: SweepMemory, target: int) -> bool:
         if not done & bit:
             if not _enqueue_path(memory, state, done, hideable, 0, row, NO_MOVE):
                 return False
-            # If the returning write is HIDEABLE, there is a second option: insert it just before a concurrent write.
-            # That write overwrites it at once, so the operation counts as linearized and the state stays the same.
+            # A write that returns now may also have happened earlier, just before a concurrent write that overwrote it.
+            # If the bit mask `hideable` allows this, also keep a search state in which the write is done and the value
+            # is unchanged.
             if not hideable & bit:
                 continue
         if not _record_reached_configuration(memory, state, done | bit, hideable, bit, row, NO_MOVE):
@@ -475,12 +493,16 @@ def _extend_queued_paths(memory: SweepMemory, target: int, max_steps: int) -> in
 
 @compile_numba_helper
 def _extend_path(memory: SweepMemory, row: int, target: int) -> int:
-    """Tries each candidate as the next operation of a partial linearization: open updates, then indeterminate ones."""
+    """Tries every way to add one more update to a partial linearization.
+
+    Updates that are still running are tried first, and then updates with an unknown outcome.
+    """
     scalars, rows, moves = memory.scalars, memory.rows, memory.moves
     candidates = scalars[OPEN] & ~rows[row, DONE] & ~scalars[READERS]
     if rows[row, UNOBSERVED]:
-        # The last update has not been seen by any operation, so do not overwrite it with a plain write now.
-        # No order is lost: a write that is overwritten unseen can be inserted afterwards (see HIDEABLE).
+        # Nothing has read the value of the last update yet, so do not try writes that would overwrite it. Such an order
+        # needs no separate try. The search can apply the overwriting write alone, and later insert the unread write
+        # just before it.
         candidates &= ~scalars[BLIND_WRITES]
     updates = _filter_legal_slots(memory, rows[row, STATE], candidates)
     if updates == UNKNOWN:
@@ -518,12 +540,12 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
         bit = 1 << move
         is_blind = scalars[BLIND_WRITES] & bit != 0
         is_unobserved = is_blind
-    # Of two equivalent updates, such as two write(1), the one that returns earlier is linearized first.
-    # An indeterminate operation never returns, so it waits for all running operations that do the same.
-    # Trying only this one order loses nothing if the two updates could swap places in any linearization.
-    # That may not hold if only the earlier one can still be inserted before a past write (it is HIDEABLE).
-    # In that case this update does not wait, so both orders are tried.
+    # Identical updates can usually swap places, so try them in only one order. For example, if calls A and B are both
+    # write(1) and A returns first, then B waits until A is linearized. A call that timed out never returns, so it goes
+    # last.
     must_go_first = moves[GOES_AFTER, move] & ~done
+    # Exception: B need not wait if A may already have happened and been overwritten, but B cannot have. The two calls
+    # cannot simply swap places then, so both orders must be tried.
     if not hideable & bit:
         must_go_first &= ~hideable
     if must_go_first:
@@ -538,11 +560,13 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
     if is_blind:
         next_hideable |= scalars[BLIND_WRITES] & ~next_done
     if is_info and next_state == state and next_hideable == hideable:
-        # Skip an indeterminate operation that leaves the state as it is and makes no further write HIDEABLE.
-        # The second condition is needed. Suppose that a register holds 1, that write(2), cas(1, 3) and an indeterminate
-        # write(1) are concurrent, and that a later read returns 3. The only valid order is write(2), write(1), cas(1,
-        # 3). The search finds this order by applying write(1) first, although the register already holds 1. That makes
-        # write(2) HIDEABLE, so write(2) can later be inserted just before write(1).
+        # Skip an indeterminate operation that would achieve nothing.
+        #
+        # A write can be useful even if it leaves the value unchanged, because it can overwrite a concurrent write. For
+        # example, a register holds 1, and three calls overlap: write(2), cas(1, 3) and a timed-out write(1). A later
+        # read returns 3. The only valid order is write(2), write(1), cas(1, 3). To find it, the search first applies
+        # write(1), and later inserts write(2) just before it. The mask `hideable` records that this insertion is
+        # possible, so the mask must be unchanged too.
         return CONTINUE
     if is_unobserved and move != target:
         has_observer = _can_any_op_observe_state(memory, next_state, done)
@@ -552,7 +576,7 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
             return CONTINUE
     if is_info and _get_used_info_op_count(rows, row, move - SLOT_COUNT) == MAX_COUNTER:
         return COUNTER_OVERFLOW
-    # Linearize at once every running read that matches the new state.
+    # If a running read returned the new value, linearize that read right away.
     readers = _filter_legal_slots(memory, next_state, scalars[READERS] & ~next_done)
     if readers == UNKNOWN:
         return MISSING_TRANSITION
@@ -571,12 +595,13 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
 
 @compile_numba_helper
 def _can_any_op_observe_state(memory: SweepMemory, state: int, done: int) -> int:
-    """Returns 1 if some read, cas or other operation that depends on the state is legal next in `state`, and else 0.
+    """Returns 1 if an operation that looks at the value, such as a read or a cas, could come next. Otherwise returns 0.
 
-    The search uses this to avoid trying a write that nothing would see. No linearization is lost: an unseen write can
-    be inserted later, just before the write that overwrites it, or be left out if it is indeterminate.
+    The search uses the answer to skip writes whose value nothing would read. Skipping is safe, because the search can
+    still add such a write later, just before the write that overwrites it. A write that timed out can also be left out
+    entirely.
 
-    Returns UNKNOWN if the model must first compute a state transition.
+    Returns UNKNOWN if a result of the model is not in the cache. The Python caller must then add it.
     """
     scalars, moves = memory.scalars, memory.moves
     observers = _filter_legal_slots(memory, state, scalars[OPEN] & ~done & ~scalars[BLIND_WRITES])
@@ -611,9 +636,9 @@ def _look_up_transition(memory: SweepMemory, state: int, op_class: int) -> int:
 
 @compile_numba_helper
 def _filter_legal_slots(memory: SweepMemory, state: int, slots: int) -> int:
-    """Returns the bit mask of those open operations in the mask `slots` that are legal in `state`.
+    """Takes a bit mask of running operations (`slots`), and returns the mask of those that are legal in `state`.
 
-    Returns UNKNOWN if the model must first compute a state transition.
+    Returns UNKNOWN if a result of the model is not in the cache. The Python caller must then add it.
     """
     if memory.scalars[HAS_ASSIGNMENT_FORM]:
         return int(slots & (memory.states[REQUIRED_BY_OPEN, state] | memory.scalars[UNCONDITIONAL]))
@@ -637,7 +662,7 @@ def _filter_legal_slots(memory: SweepMemory, state: int, slots: int) -> int:
 def _record_reached_configuration(
     memory: SweepMemory, state: int, done: int, hideable: int, target_bit: int, parent: int, move: int
 ) -> bool:
-    """Stores a search state in which the returning operation has taken effect. Duplicates are skipped.
+    """Saves a search state that the search will continue from after the current return event. Skips duplicates.
 
     Returns False if the array of search states is full.
     """
@@ -646,8 +671,8 @@ def _record_reached_configuration(
         return False
     row = scalars[CAPACITY] + scalars[REACHED_COUNT]
     done &= ~target_bit
-    # A register's value matters only while some remaining operation expects to see it.
-    # All values that no remaining operation expects are therefore replaced by one, so that more search states coincide.
+    # If no remaining read or cas expects the register's value, replace the value with a shared placeholder. Search
+    # states that differ only in such values then become duplicates, so fewer are kept.
     if scalars[MERGING] and not _is_state_still_required(memory.states, state, done):
         state = memory.states.shape[1] - 1
     _write_row(scalars, rows, row, state, done, hideable & ~target_bit, 0, parent, move)
@@ -658,7 +683,7 @@ def _record_reached_configuration(
 
 @compile_numba_helper
 def _is_state_still_required(states: Int64Array, state: int, done: int) -> bool:
-    """Checks whether any operation that may still be linearized needs to see this state."""
+    """Returns whether a read or cas that is not linearized yet expects the register to hold the value `state`."""
     return bool(
         states[REQUIRED_BY_FUTURE, state] or states[REQUIRED_BY_INFO, state] or states[REQUIRED_BY_OPEN, state] & ~done
     )
@@ -668,11 +693,11 @@ def _is_state_still_required(states: Int64Array, state: int, done: int) -> bool:
 def _enqueue_path(
     memory: SweepMemory, state: int, done: int, hideable: int, unobserved: int, parent: int, move: int
 ) -> bool:
-    """Queues a partial linearization (a path) to be extended later. Returns False if the queue is full.
+    """Queues a partial linearization to be extended later, unless it is redundant. Returns False if the queue is full.
 
-    The path is dropped if the queue has one that differs only by having linearized no more indeterminate operations of
-    any kind, because that one can do everything that this one can. This also cuts off useless loops, such as switching
-    back and forth between timed-out write(1) and write(2).
+    For example, suppose that two partial linearizations are alike, except that one has used up an extra timed-out
+    write. That one is redundant, because it has fewer options left. This rule also stops useless loops, such as
+    alternating between a timed-out write(1) and a timed-out write(2).
     """
     scalars, rows, hash_tables = memory.scalars, memory.rows, memory.hash_tables
     row = 2 * scalars[CAPACITY] + scalars[QUEUE_SIZE]
@@ -683,7 +708,8 @@ def _enqueue_path(
     if head != NONE:
         if _is_redundant_path(scalars, rows, head, row):
             return True
-        # Link the new row in second place, behind `head`, so that the hash table's pointer to `head` stays valid.
+        # Insert the new entry into the linked list right after `head`. The hash table points to `head`, so `head` must
+        # stay first.
         rows[row, NEXT] = rows[head, NEXT]
         rows[head, NEXT] = row
     else:
@@ -694,11 +720,11 @@ def _enqueue_path(
 
 @compile_numba_helper
 def _is_redundant_path(scalars: Int64Array, rows: Int64Array, other: int, row: int) -> bool:
-    """Checks whether the search path `row` is made redundant by a path in the linked list that starts at `other`.
+    """Returns whether the partial linearization `row` is redundant, because a queued one is at least as good.
 
-    The paths in the list differ from `row` only in how many indeterminate operations they have used. A path that has
-    used at most as many in every group makes `row` redundant. If that pruning rule is switched off, only
-    an identical path does.
+    `other` is the start of a linked list of queued candidates. They differ from `row` only in how many indeterminate
+    operations they have used up. A candidate is at least as good if it has used no more of any kind than `row` has. If
+    the setting FEWEST_USED is off, only an exact duplicate counts.
     """
     while other != NONE:
         if scalars[FEWEST_USED]:
@@ -746,18 +772,16 @@ def _write_row(
     parent: int,
     move: int,
 ) -> None:
-    """Fills `rows[row]` with a new search state: the one in `rows[parent]`, extended by the operation `move`.
-
-    The caller has computed all fields except the counts of linearized indeterminate operations. These are copied from
-    the parent. If `move` is indeterminate, its count grows by one, except in the approximate search (RELAXED), which
-    lets such an operation take effect any number of times.
-    """
+    """Stores a new search state in `rows[row]`. It extends the search state `rows[parent]` by the operation `move`."""
     rows[row, STATE] = state
     rows[row, DONE] = done
     rows[row, HIDEABLE] = hideable
     rows[row, UNOBSERVED] = unobserved
+    # Copy the parent's counts of how many indeterminate operations have been linearized.
     for word in range(USED, rows.shape[1]):
         rows[row, word] = rows[parent, word]
+    # If the added operation is indeterminate, count it as used up. The approximate search (RELAXED) does not count,
+    # because it lets such an operation take effect any number of times.
     if move >= SLOT_COUNT and not scalars[RELAXED]:
         _add_to_used_info_op_count(rows, row, move - SLOT_COUNT, 1)
 
@@ -770,7 +794,10 @@ def _copy_row(rows: Int64Array, source: int, destination: int) -> None:
 
 @compile_numba_helper
 def _are_rows_equal(rows: Int64Array, row: int, other: int, end_column: int) -> bool:
-    """Checks whether two rows are equal in all columns before `end_column`, except for NEXT."""
+    """Returns whether two search states, each a row of `rows`, are equal in all columns before `end_column`.
+
+    The column NEXT is ignored, because it is only a linked-list pointer.
+    """
     for column in range(NEXT):
         if rows[row, column] != rows[other, column]:
             return False
@@ -782,7 +809,10 @@ def _are_rows_equal(rows: Int64Array, row: int, other: int, end_column: int) -> 
 
 @compile_numba_helper
 def _get_used_info_op_count(rows: Int64Array, row: int, group: int) -> int:
-    """Returns how many operations from a group of interchangeable indeterminate ones a search state has linearized."""
+    """Returns how many indeterminate operations of one kind (`group`) the search state `row` has linearized.
+
+    For example, one kind is all timed-out calls of write(1).
+    """
     word = rows[row, USED + group // COUNTERS_PER_WORD]
     return int((word >> (group % COUNTERS_PER_WORD * _COUNTER_BITS)) & MAX_COUNTER)
 
@@ -822,11 +852,13 @@ def _dominates(scalars: Int64Array, rows: Int64Array, strong: int, weak: int) ->
     """
     done, hideable, weak_done = rows[strong, DONE], rows[strong, HIDEABLE], rows[weak, DONE]
     differing = done ^ weak_done
-    # Where only one of the two has linearized an operation, that must be a write that `strong` can still insert into
-    # the past (HIDEABLE), or a read that `strong` has linearized.
+    # The search states `strong` and `weak` must have linearized the same operations, with two exceptions. `strong` may
+    # have linearized extra reads. It may also lack a write, if it can still treat that write as done and already
+    # overwritten.
     if differing & ~((differing & hideable & ~done) | (differing & done & scalars[READERS])):
         return False
-    # Of the writes that neither has linearized, each that is HIDEABLE in `weak` must be HIDEABLE in `strong` too.
+    # A search state may be able to treat a pending write as done and already overwritten (the column HIDEABLE). If
+    # `weak` has this option for a write that `strong` has not linearized either, then `strong` needs the option too.
     if rows[weak, HIDEABLE] & ~weak_done & ~done & ~hideable:
         return False
     return _has_used_no_more_info_ops(rows, strong, weak)
@@ -836,10 +868,12 @@ def _dominates(scalars: Int64Array, rows: Int64Array, strong: int, weak: int) ->
 def _drop_dominated_configurations(
     scalars: Int64Array, rows: Int64Array, hash_tables: Int64Array, max_steps: int
 ) -> bool:
-    """Removes redundant search states. One is redundant if another allows all the same future orders of operations.
+    """Removes redundant search states.
 
-    Only search states with the same model state are compared; they share a linked list. Returns False if it is time to
-    check the budget. The next call then resumes at CURSOR.
+    A search state A is redundant if every order of the remaining operations that works from A also works from another
+    search state.
+
+    Returns False if it paused so that the caller can check the budget. The next call continues where this one stopped.
     """
     if scalars[REACHED_COUNT] < 2:
         return True
@@ -851,6 +885,7 @@ def _drop_dominated_configurations(
         if scalars[STEPS] >= max_steps:
             return False
         row = start + scalars[CURSOR]
+        # Only search states with the same model state are compared. The hash table has a linked list of them.
         bucket = hash_int(rows[row, STATE]) & mask
         head = NONE
         while hash_tables[_REACHED_TABLE, bucket] >> _ROW_BITS == generation:
@@ -863,7 +898,7 @@ def _drop_dominated_configurations(
         if not _mark_dominated_configurations(scalars, rows, row, head):
             hash_tables[_REACHED_TABLE, bucket] = generation << _ROW_BITS | row
         scalars[CURSOR] += 1
-        # The comparison is true for every 16th search state, so the budget is charged one step per 16 of them.
+        # Count one step against the budget for every 16 search states.
         scalars[STEPS] += scalars[CURSOR] & 15 == 0
     destination = start
     for row in range(start, end):
@@ -877,10 +912,10 @@ def _drop_dominated_configurations(
 
 @compile_numba_helper
 def _mark_dominated_configurations(scalars: Int64Array, rows: Int64Array, row: int, other: int) -> bool:
-    """Marks redundant search states, by comparing `row` with those in the linked list that starts at `other`.
+    """Compares the search state `row` with each one in a linked list, and marks the redundant ones.
 
-    A search state is redundant (dominated) if another one allows every order of the remaining operations that it
-    allows. Returns True if `row` itself is redundant.
+    A search state A is redundant if every order of the remaining operations that works from A also works from another
+    search state. The list starts at `other`. Returns True if `row` itself is redundant.
     """
     comparisons = 0
     while other != NONE and comparisons < _MAX_COMPARISONS:
@@ -907,8 +942,8 @@ def _truncate_to_beam(scalars: Int64Array, rows: Int64Array, group_count: int) -
         rows[row, _TOTAL_USED] = 0
         for group in range(group_count):
             rows[row, _TOTAL_USED] += _get_used_info_op_count(rows, row, group)
-    # Find the smallest `cutoff` that keeps enough search states for the beam (BEAM_WIDTH).
-    # A search state is within the cutoff if it has linearized at most that many indeterminate operations.
+    # The beam search keeps the BEAM_WIDTH search states that have used the fewest indeterminate operations. Find the
+    # highest such count among the states that it keeps.
     cutoff = 0
     while _count_rows_up_to(rows, start, end, cutoff) < scalars[BEAM_WIDTH]:
         cutoff += 1
