@@ -1,20 +1,11 @@
-"""Checks append-only lists and grow-only sets whose reads return all elements, in time linear in the size of the reads.
+"""Checks the linearizability of append-only lists and grow-only sets whose reads return all elements.
 
-The results of the reads dictate the order of the operations. For example, reads of [1] and [1, 2] force the order
-append(1), read [1], append(2), read [1, 2]. It only remains to check that this order respects real time.
+No search is needed, because the results of the reads dictate the order of the operations. For example, reads of [1] and
+[1, 2] force the order append(1), read [1], append(2), read [1, 2]. The history is linearizable if and only if this
+order exists and respects real time.
 
-Every list that is read must be a prefix of the longest one, and the sets that are read must form a chain under
-inclusion. This forces a single sequence of *levels*: the reads of the smallest content, then the updates that insert
-the elements that the next content adds, then the reads of that content, and so on. In a list, each of these updates is
-a level of its own. The updates whose elements are never read come after all reads.
-
-Within a level, operations are ordered by invocation. The resulting order is a linearization if and only if no operation
-returned before an operation of an earlier level was invoked, which one pass decides by tracking the latest invocation
-so far. The algorithm is exact if each element that is read was inserted only once.
-
-An info update whose element was read has taken effect, and it has no return that constrains its position. An info
-update whose element was never read is dropped (reduction 5 in `search/encode_operations_as_integers.py`). Every read
-after it would contain the element, so it can only come after all reads, where it can as well be left out.
+The algorithm requires that each element that is read was inserted only once. It takes time linear in the total size of
+the reads.
 """
 
 from __future__ import annotations
@@ -64,10 +55,12 @@ def _build_levels(
     levels: list[list[int]] = [[]]
     previous_read: list[int] = []  # This list stays empty until the first read has been processed.
     occurrences: Counter[Hashable] = Counter()
+    # Visit the reads from shortest to longest. Elements are never removed, so each read must extend the previous one.
     for read in sorted(reads, key=lambda index: (len(reads[index]), problem.invoked[index])):
         content = reads[read]
-        # `additions` gets the elements that this read has and the previous read lacks, as a sequence of groups.
-        # The groups must have been inserted in this order, but within a group any order is possible.
+        # `additions` holds the elements that are new in this read, in the order in which they must have been inserted.
+        # For a list that gained 2 and 3, it is [{2}, {3}]. For a set it is [{2, 3}], because either may have come
+        # first.
         additions: list[set[Hashable]] = []
         if is_set:
             if len(set(content)) < len(content):
@@ -93,15 +86,18 @@ def _build_levels(
         previous_read = [read]
     if any(len(inserts[element]) > 1 for element in occurrences):
         return GaveUp("an element that was read was inserted by several operations")
+    # An insert whose element was never read must come after all reads, because any later read would contain the
+    # element. If such an insert timed out, it is left out, since it may never have taken effect.
     unread_inserts = [insert for element in inserts.keys() - occurrences.keys() for insert in inserts[element]]
     levels.append([insert for insert in unread_inserts if problem.returned[insert] != NEVER])
     return levels
 
 
 def _linearize_levels(problem: Problem, levels: list[list[int]]) -> Valid | Invalid:
-    """Builds a linearization by joining `levels`, which are groups of operations that must take effect in turn.
+    """Concatenates groups of operations (`levels`) into one linearization, and checks that it respects real time.
 
-    Returns Invalid if an operation returned before an operation of an earlier group was invoked.
+    The groups must take effect in the given order. Within a group, operations are sorted by invocation. Returns Invalid
+    if real time requires an operation of a later group to precede one of an earlier group.
     """
     invoked, returned = problem.invoked, problem.returned
     order: list[int] = []

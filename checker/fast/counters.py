@@ -1,30 +1,19 @@
 """Checks the linearizability of a counter: first with bounds on each read, and then with a search.
 
-*Bounds* (Jepsen's counter check). A read must include all adds that returned before it was invoked. It can include only
-adds that were invoked before it returned. The two sums bound its result; for negative amounts they swap roles.
+The bounds are those of Jepsen's counter checker. A read must include every add that returned before the read began. It
+cannot include an add that began after the read returned.
 
-The bounds are necessary but not sufficient, even for increments of one. Take add X during the interval [0, 100], add Y
-during [40, 60], and reads of 1 during [10, 12] and [61, 62]. The bounds are 0..1 and 1..2, so both reads pass. But X
-must have taken effect by 12 and Y by 60, so the second read has to return 2.
+The bounds miss some violations, even if every add is +1. For example:
 
-*Sweep.* A configuration consists of the sum, the set of open operations that are linearized, and the number of info
-adds of each amount that have been used. At the return of x, it is enough to try the sequences of open operations that
-end in x (just-in-time linearization, Lowe 2017). Adds commute, so adds that come directly before an add x, with no read
-in between, can as well come after it. Each sequence therefore consists of steps of the form "some adds that bring the
-sum to the result of an open read, and then that read", followed by x. The sweep also uses these reductions, which are
-numbered as in `search/encode_operations_as_integers.py`:
+    add X    runs from time 0 to 100
+    read A   runs from time 10 to 12, and returns 1 (the bounds allow 0 or 1)
+    add Y    runs from time 40 to 60
+    read B   runs from time 61 to 62, and returns 1 (the bounds allow 1 or 2)
 
-- A read is linearized as soon as it is legal (reduction 1).
-- Adds of the same amount are used in the order of their returns, and info adds last (reductions 2 and 4).
-- If two configurations differ only in their reads, the one that has linearized more of them is kept.
-- If no amount is negative, a configuration is dropped when its sum exceeds the result of an outstanding read.
+Read A shows that X took effect by time 12, and Y took effect by time 60. So read B should have returned 2.
 
-If all adds have the same amount, there is never a choice (`_check_counter_with_equal_adds`). With several amounts, the
-cost depends on how many subsets of the adds have the same sum. In general the problem is NP-complete, because subset
-sum can be encoded as adds that are concurrent with one read. So the sweep first runs as a beam search, which keeps the
-few configurations that have used the fewest info adds. If that reaches the end of the history, there is a
-linearization. The enumeration of subsets is charged to the budget, and it abandons a branch as soon as the remaining
-adds cannot supply the missing amount (`_ReachableSums`).
+If all adds have the same amount, one greedy pass finds such violations. Otherwise a breadth-first search is needed. The
+general problem is NP-complete: explaining one read by a choice of concurrent adds is the subset sum problem.
 """
 
 from __future__ import annotations
@@ -57,7 +46,10 @@ _Frontier = dict[_Configuration, Trail | None]
 
 
 def check_counter_history(problem: Problem, meter: BudgetMeter) -> Outcome:
-    """Checks a counter. Gives up if the search needs too many configurations. Raises `OutOfBudgetError`."""
+    """Checks the linearizability of a counter. Gives up if the search grows too large.
+
+    Raises `OutOfBudgetError` if a time, step or memory limit is reached.
+    """
     if isinstance(problem.model, ResultCheckingModel) and isinstance(problem.model.model, Counter):
         return _check_counter_with_add_results(problem, problem.model)
     if not isinstance(problem.model, Counter):
@@ -69,6 +61,8 @@ def check_counter_history(problem: Problem, meter: BudgetMeter) -> Outcome:
     if len(amounts) == 1:
         return _check_counter_with_equal_adds(problem, amounts.pop(), {})
     if NEVER in problem.returned:
+        # Timed-out adds multiply the number of search states. So first try a cheap beam search, which keeps only the
+        # few states that rely on the fewest timed-out adds.
         outcome = _CounterSweep(problem, problem.model.init, meter, _NARROW_WIDTH).run()
         if not isinstance(outcome, GaveUp):
             return outcome
@@ -102,7 +96,7 @@ def _find_first_read_out_of_bounds(problem: Problem, initial: int) -> int | None
 
     For example, a read of 3 is too high if only two increments were invoked before it returned.
     """
-    # Running totals of the amounts added: for invoked and for returned adds, each split by the sign of the amount.
+    # Running totals of the increments (positive) and decrements (negative) that were invoked or have returned so far.
     invoked_positive = invoked_negative = returned_positive = returned_negative = 0
     returned_at_invocation: dict[int, tuple[int, int]] = {}
     for _, is_return, index in problem.iter_with_budget(problem.events):
@@ -120,6 +114,8 @@ def _find_first_read_out_of_bounds(problem: Problem, initial: int) -> int | None
             returned_at_invocation[index] = returned_positive, returned_negative
         else:
             certain_positive, certain_negative = returned_at_invocation.pop(index)
+            # The lowest possible result includes every decrement that may have happened, but only the increments that
+            # certainly did. The highest possible result is the other way around.
             lower_bound = initial + certain_positive + invoked_negative
             upper_bound = initial + invoked_positive + certain_negative
             if not lower_bound <= op.result <= upper_bound:
@@ -130,11 +126,10 @@ def _find_first_read_out_of_bounds(problem: Problem, initial: int) -> int | None
 def _check_counter_with_equal_adds(problem: Problem, amount: int, add_by_old_sum: Mapping[int, int]) -> Valid | Invalid:
     """Checks the linearizability of a counter whose nonzero adds all have the same amount, such as +1.
 
-    Such adds are interchangeable, so no search is needed. Each add is linearized as late as possible. When the counter
-    has to advance, the running add that returns first is used, because the others can wait longer.
+    Such adds are interchangeable, so no search is needed. Each add is linearized as late as possible.
 
-    `add_by_old_sum` covers the adds whose result reveals the counter's value before them. It maps that value to the
-    add, which is then the only one that may be applied to this value.
+    Some adds return the counter's value, which fixes their place in the order. `add_by_old_sum` lists these adds. For
+    example, the entry {5: i} means that operation i must be applied when the counter is 5.
     """
     total = problem.model.init
     order: list[int] = []
@@ -162,6 +157,7 @@ def _check_counter_with_equal_adds(problem: Problem, amount: int, add_by_old_sum
             if not reads_by_result.get(total):
                 next_add = add_by_old_sum.get(total)
                 if next_add is None and open_adds:
+                    # Use the running add that will return first, because the other adds can wait longer.
                     _, next_add = heappop(open_adds)
                 elif next_add is None and info_adds:
                     next_add = info_adds.popleft()
@@ -191,15 +187,15 @@ class _CounterSweep:
         self._bits: dict[int, int] = {}  # Maps the index of each open operation to its bit in the masks.
         # Maps each amount to the open adds of that amount, as sorted (return position, index) pairs.
         self._open_adds: dict[int, list[tuple[int, int]]] = {}
-        self._open_reads: dict[int, int] = {}  # The result of each open read, by index.
+        self._open_reads: dict[int, int] = {}  # Maps the index of each running read to the value that it will return.
         self._is_monotonic = all(op.value >= 0 for op in problem.operations if op.f == "add")
         # Maps each amount to its indeterminate (`info`) adds, in invocation order.
         self._info_adds: dict[int, list[int]] = {}
         for _, _, index in problem.events:
             if problem.returned[index] == NEVER:
                 self._info_adds.setdefault(problem.operations[index].value, []).append(index)
-        # The distinct amounts of the indeterminate adds, such as [1, 5].
-        # A search state records how many of these adds it has linearized in a tuple `used`, which has the same order.
+        # The distinct amounts of the timed-out adds, such as [1, 5]. Each search state has a matching tuple `used`. For
+        # example, (2, 0) means that the state has applied two timed-out adds of 1, and none of 5.
         self._info_amounts = list(self._info_adds)
         # Maps each amount to the number of indeterminate adds of that amount that were invoked so far.
         self._available = dict.fromkeys(self._info_amounts, 0)
@@ -218,6 +214,8 @@ class _CounterSweep:
             bit = self._bits[index]
             reached: _Frontier = {}
             for configuration, trail in self._frontier.items():
+                # Operations are linearized only when a return forces it (just-in-time linearization, Lowe 2017). So a
+                # search state stays unchanged if it has already linearized the operation that returns now.
                 if (configuration[1] | configuration[2]) & bit:
                     reached.setdefault(configuration, trail)
                 else:
@@ -253,10 +251,10 @@ class _CounterSweep:
         self._frontier = frontier
 
     def _finish_return(self, index: int, reached: _Frontier) -> None:
-        """Finishes the return event of the operation `index`, which is no longer open from here on.
+        """Updates the search after the operation `index` has returned.
 
-        `reached` holds the search states in which that operation has taken effect. The search continues from these,
-        except for those that another one makes redundant.
+        `reached` holds the search states in which the operation has taken effect. They become the current states, after
+        redundant ones are dropped. At most `width` states are kept.
         """
         bit = self._bits.pop(index)
         self._open_reads.pop(index, None)
@@ -269,7 +267,8 @@ class _CounterSweep:
             other_reads = reads_by_adds.setdefault((adds & ~bit, used), [])
             open_reads = reads & ~bit
             if len(reached) > 1 and any(open_reads & ~other == 0 for other in other_reads):
-                # This search state is redundant: another one has linearized the same adds and at least the same reads.
+                # Skip this search state, because a state that was already kept is at least as good. The kept state has
+                # linearized the same additions to the counter, and every read that this one has.
                 continue
             other_reads.append(open_reads)
             frontier[total, adds & ~bit, open_reads, used] = trail
@@ -301,12 +300,14 @@ class _CounterSweep:
                 )
                 if successor is not None:
                     reached.setdefault(*successor)
+            # Adds commute, so another add needs to go first only if a running read has to see it. The search therefore
+            # tries only the combinations of adds that bring the counter to the result of a running read.
             wanted_sums = {result for read, result in self._open_reads.items() if not reads & self._bits[read]}
             if not wanted_sums:
                 continue
             if self._is_monotonic:
-                # The counter only grows, so passing the smallest result of a waiting read makes that read impossible.
-                # So that result must be the next sum to reach.
+                # The counter only grows, so the pending read with the smallest result must come next. For example, if
+                # reads of 3 and 5 are pending and the counter goes to 5 first, it can never be 3 again.
                 wanted_sums = {min(wanted_sums)}
             pools = self._group_available_adds_by_amount(adds | target_bit, used)
             for wanted_sum in wanted_sums:
@@ -332,7 +333,11 @@ class _CounterSweep:
     def _linearize_legal_reads(
         self, configuration: _Configuration, trail: Trail | None
     ) -> tuple[_Configuration, Trail | None] | None:
-        """Linearizes the open reads that are legal now. Returns None if an open read can never become legal."""
+        """Linearizes every running read whose result equals the counter's current value.
+
+        Doing so at once is safe, because a read does not change the counter. Returns None if the counter can only grow
+        and is already above the result of a pending read.
+        """
         total, adds, reads, used = configuration
         for read, result in self._open_reads.items():
             if not reads & self._bits[read]:
@@ -344,10 +349,10 @@ class _CounterSweep:
         return (total, adds, reads, used), trail
 
     def _group_available_adds_by_amount(self, excluded_bits: int, used: tuple[int, ...]) -> list[_AddPool]:
-        """Returns the adds that the search may linearize next, in one pool per amount, with the largest amount first.
+        """Returns the adds that the search may linearize next, grouped by amount, with the largest amount first.
 
-        An add is available if it is running and its bit is not in `excluded_bits`, or if it is indeterminate, has been
-        invoked, and is not linearized yet.
+        An add qualifies if it has been invoked and is not linearized yet. The bit mask `excluded_bits` marks the
+        running adds to leave out. `used` counts the timed-out adds of each amount that are already linearized.
         """
         pools = []
         for amount in {**self._open_adds, **self._info_adds}:
@@ -366,33 +371,30 @@ class _AddPool(NamedTuple):
     """Holds the adds of one amount that can still be linearized, in the order in which the search uses them."""
 
     amount: int
-    indices: list[int]  # The completed adds in the order of their returns, followed by the info adds.
+    # The adds that complete come first, earliest return first. Timed-out adds come last, because they can wait forever.
+    indices: list[int]
     completed_count: int
-    # A search state counts its linearized indeterminate adds in a tuple with one entry per amount.
-    # This is the index of this pool's amount in that tuple, or -1 if no indeterminate add has this amount.
+    # The index of `amount` in the list of the distinct amounts of timed-out adds, or -1 if it is not in that list.
     info_group: int
 
 
 class _ReachableSums(NamedTuple):
-    """Describes the sums that can be formed from subsets of the available adds.
+    """Describes which sums can be formed from a collection of adds. For example, adds of 2 and 5 give 0, 2, 5 or 7.
 
-    The description is exact if the range of the sums is small. Otherwise it consists only of the bounds and the
-    greatest common divisor of the amounts.
+    If the smallest and the largest sum are close together, all sums are stored exactly. Otherwise only those two bounds
+    and the greatest common divisor of the amounts are stored.
     """
 
     minimum: int = 0
     maximum: int = 0
     divisor: int = 0
-    bitset: int = 1  # Bit s is set if the sum `minimum + s` is reachable. 0 means that the range is too large.
+    # Bit s is set if the sum `minimum + s` is possible. The whole field is 0 if the sums would need too many bits.
+    bitset: int = 1
 
     def with_pool(self, pool: _AddPool) -> _ReachableSums:
-        """Returns a copy that also has the sums which the adds in `pool` make possible.
+        """Returns the sums that are possible if the adds in `pool`, which all have the same amount, may be used too.
 
-        All adds of a pool have one amount. For example, three adds of 5 raise each existing sum by 0, 5, 10 or 15.
-
-        Each sum is one bit of an integer, so adding an amount is a shift. Bundles of 1, 2, 4, ... adds give the same
-        sums with fewer shifts. Bit 0 stands for `minimum`, which already includes all negative adds. So a negative
-        amount shifts by its absolute value.
+        For example, three adds of 5 can raise each existing sum by 0, 5, 10 or 15.
         """
         minimum = self.minimum + min(0, pool.amount) * len(pool.indices)
         maximum = self.maximum + max(0, pool.amount) * len(pool.indices)
@@ -400,16 +402,20 @@ class _ReachableSums(NamedTuple):
         if maximum - minimum > _MAX_BITSET_SPAN:
             bitset = 0
         remaining = len(pool.indices)
+        # Each possible sum is one bit of `bitset`, so applying an add is a left shift. To save shifts, the adds are
+        # applied in batches of 1, 2, 4 and so on, which can be combined to give any count.
         bundle_size = 1
         while bitset and remaining:
             bundle_size = min(bundle_size, remaining)
+            # Bit 0 stands for the lowest sum, which includes all negative adds. Leaving out a negative add raises the
+            # sum, so the shift uses the absolute value.
             bitset |= bitset << bundle_size * abs(pool.amount)
             remaining -= bundle_size
             bundle_size *= 2
         return _ReachableSums(minimum, maximum, gcd(self.divisor, pool.amount), bitset)
 
     def may_contain(self, total: int) -> bool:
-        """Returns False only if no subset of the adds has this sum."""
+        """Checks whether some of the adds might sum to `total`. False positives are possible."""
         if not self.minimum <= total <= self.maximum:
             return False
         if self.bitset:
@@ -424,13 +430,14 @@ def _iter_add_subsets_with_sum(
 ) -> Iterator[tuple[tuple[int, ...], list[int]]]:
     """Yields the combinations of adds whose amounts sum to `target_sum`.
 
-    Each pool holds adds of one amount, and a combination always takes the first adds of a pool. Each result is a pair:
-    the updated counts of used indeterminate adds, and the indices of the chosen adds.
+    `pools` has one list of adds for each amount. Adds of equal amount are interchangeable, so they are always taken
+    from the front of their list. `used` counts, for each amount, the timed-out adds that are already linearized.
+    `grows` is true if no amount is negative.
 
-    `grows` means that no amount is negative. Raises `OutOfBudgetError`.
+    Each result is a pair: the new value of `used`, and the indices of the chosen adds. Raises `OutOfBudgetError`.
     """
-    # `reachable_sums[i]` describes the sums that can be formed from the adds in `pools[i:]`.
-    # It lets the recursion below give up early on a choice whose remainder cannot be made up.
+    # `reachable_sums[i]` describes the sums that the adds in `pools[i:]` can form. The recursion below uses it to
+    # backtrack as soon as the remaining adds cannot reach the target.
     reachable_sums = [_ReachableSums()]
     for pool in reversed(pools):
         reachable_sums.append(reachable_sums[-1].with_pool(pool))

@@ -1,25 +1,13 @@
 """Checks an append-only list while its history is still growing. This is the online version of `append_only.py`.
 
-The longest list that has been read so far is called the chain. Each new read is compared with the chain, and with the
-times at which its elements were appended.
+The checker remembers the longest list that has been read so far, called the chain. Every read must be a prefix of the
+chain or extend it. The chain therefore fixes the order of the operations. For example, the chain [1, 2] gives:
+append(1), the reads of [1], append(2), the reads of [1, 2]. Appends that were never read come last.
 
-All reads must be prefixes of one *chain* of elements. That forces an order: the reads of length i, the append of
-element i + 1, the reads of length i + 1, and so on, and finally the appends that were never read. An operation that
-returned before another one was invoked must come first in this order (`append_only.py` has the proof).
+Each time a read returns, the checker verifies that this order still respects real time. It is also a violation if an
+append fails after its element was read.
 
-Among successful operations, only the return of a read can violate these conditions, and only in the following ways:
-
-- The read disagrees with the chain, contains an element whose append has not been invoked, or contains a duplicate.
-- It lacks an element whose append returned before the read was invoked, or before the append of an element that the
-  read contains was invoked.
-- It is shorter than a read that returned before it was invoked.
-- It extends the chain by an element whose append returned before the append of an earlier element was invoked.
-
-A failed append never took effect. If its element has been read, the first read that contained it is the violation. If
-an element is appended twice, its position in the chain is ambiguous, and the object cannot be checked online.
-
-The checker keeps the chain and a small record for each append. It keeps the return of a past append only as long as an
-open operation was invoked before that return.
+Each element must be appended only once, because otherwise its position in the chain is ambiguous.
 """
 
 from __future__ import annotations
@@ -57,18 +45,20 @@ class OnlineListChecker:
         self._model = model
         self.chain: list[Hashable] = list(model.init)
         self._appends: dict[Hashable, _InvokedAppend] = {}
-        # The latest event index at which any append was invoked whose element is in `chain`, the longest list read.
+        # The event index at which the most recent append began, counting only appends whose element has been read.
         self._latest_chain_invocation = -1
         self._longest_read = len(model.init)
-        # The appends that were acknowledged before any read had returned their element, in the order of their returns.
+        # Acknowledged appends whose element no read had seen yet. They are queued in the order of their acknowledgment.
         self._unread_appends: deque[_InvokedAppend] = deque()
-        # These two lists describe acknowledged appends that some read has seen: list position and return position.
-        # Both lists are sorted, so a binary search can tell whether a read missed an acknowledged append.
+        # These parallel arrays describe appends that were both acknowledged and read. Entry i says that element number
+        # `_chain_lengths[i]` was acknowledged at event `_chain_returns[i]`. Both arrays are sorted, so a binary search
+        # can tell whether a read missed an acknowledged append.
         self._chain_lengths: list[int] = []
         self._chain_returns: list[int] = []
-        # The keys of the next two dictionaries are the event indices at which operations were invoked.
-        # Each running read must return at least this many elements, because an earlier read already did.
+        # Maps each running read, by the event index of its invocation, to the minimum number of elements that it must
+        # return. The minimum is the length of the longest read that had finished when this read began.
         self._min_read_lengths: dict[int, int] = {}
+        # The event indices at which the running operations were invoked, oldest first.
         self._open_ops: dict[int, None] = {}
 
     def invoke(self, position: int, f: str, value: object) -> None:
@@ -113,12 +103,15 @@ class OnlineListChecker:
         return None
 
     def _accept_read(self, op: Op, min_length: int) -> bool:
-        """Adds the read's new elements to the known order of the list. Returns False if the read contradicts earlier
-        events.
+        """Checks a completed read, and records any new elements that it shows.
+
+        Returns False if the read contradicts earlier events.
         """
         elements = [freeze(item) for item in op.result or ()]
         length = len(elements)
         known_length = len(self.chain)
+        # The read must not be shorter than a read that finished before it began. It must also agree with the longest
+        # list read so far.
         if length < min_length or elements[:known_length] != self.chain[:length]:
             return False
         for element in elements[known_length:]:
@@ -143,8 +136,10 @@ class OnlineListChecker:
     def _extend_chain(self, element: Hashable, reader: Op) -> bool:
         """Adds an element to the end of the known order (the chain). Returns False if the element cannot come next."""
         append = self._appends.get(element)
+        # Reject an element that no client has appended, or that is already in the list.
         if append is None or append.chain_length:
             return False
+        # The element cannot come next if its append finished before the append of an earlier element began.
         if append.returned is not None and append.returned < self._latest_chain_invocation:
             return False
         self.chain.append(element)
@@ -161,11 +156,11 @@ class OnlineListChecker:
         return True
 
     def _discard_old_returns(self) -> None:
-        """Frees memory by forgetting the return positions of old appends, which are kept to detect stale reads.
+        """Frees memory by forgetting when old appends were acknowledged. These times are kept to detect stale reads.
 
-        Every running or future read must contain all appends that returned before the oldest running operation began.
-        Remembering the newest of these is enough, because a read that contains its element contains the earlier ones
-        too.
+        An append is old if it was acknowledged before all running operations began. Every read from now on must contain
+        the elements of all old appends. It is enough to remember the old append whose element is furthest back in the
+        list. A read that contains this element also contains all elements before it.
         """
         oldest_invocation = next(iter(self._open_ops), None)
         if oldest_invocation is None:

@@ -27,9 +27,9 @@ END_OF_HISTORY = NEVER - 1
 class Element(msgspec.Struct, gc=False):
     """An element of a queue or stack, with the operations that insert (put) and remove (take) it.
 
-    The `start` and `end` fields bound when each operation can have taken effect. They are the operation's invocation
-    and return, narrowed by the fact that the put precedes the take: the put ends no later than the take ends, and the
-    take starts no earlier than the put starts.
+    The put takes effect between the events `put_start` and `put_end`, and the take between `take_start` and `take_end`.
+    These are normally each operation's invocation and return. But the put must come first. So `put_end` is lowered to
+    the take's return if that is earlier, and `take_start` is raised to the put's invocation if that is later.
     """
 
     put: int
@@ -69,13 +69,9 @@ def list_operation_indices_of_elements(elements: Iterable[Element]) -> list[int]
 
 
 def match_removals_with_insertions(problem: Problem, model: ElementContainer) -> Matching | Invalid | GaveUp:
-    """Matches each removal (take) from a queue or stack with the insertion (put) of the same element.
+    """Matches each removal from a queue or stack with the insertion of the same element.
 
     Gives up if an element was inserted twice. Returns Invalid if a removal has no possible insertion.
-
-    An indeterminate put whose element was taken must have taken effect before the take returned. Any other
-    indeterminate put is dropped. That is safe, because it can be deleted from any linearization, together with the
-    indeterminate take that removed its element, if there is one.
     """
     if model.init:
         return GaveUp("the initial value is not empty")
@@ -106,10 +102,14 @@ def match_removals_with_insertions(problem: Problem, model: ElementContainer) ->
     for value, put in puts.items():
         take = takes.get(value)
         if take is not None:
+            # The element was removed, so its insertion took effect before the removal returned, even if the insertion
+            # timed out.
             put_end = min(returned[put], returned[take])
             take_start = max(invoked[take], invoked[put])
             matching.elements.append(Element(put, invoked[put], put_end, take, take_start, returned[take]))
         elif returned[put] != NEVER:
+            # Only completed insertions are kept here. If an insertion timed out and no removal returned its element, it
+            # is safe to assume that the insertion never happened.
             matching.elements.append(Element(put, invoked[put], returned[put]))
     matching.info_takes.sort(key=invoked.__getitem__)
     return matching
@@ -119,10 +119,10 @@ def _check_duplicate_take(problem: Problem, model: ElementContainer, takes: list
     """Returns the outcome for a history in which the same value was removed twice from a queue or stack.
 
     If the value was inserted at most once, the outcome is Invalid. If it was inserted several times, both removals may
-    be correct, and this algorithm gives up. The insertions are counted here over the whole history, because the caller
-    may not have reached the second one yet.
+    be correct, and this algorithm gives up.
     """
     value = freeze(problem.operations[takes[0]].result)
+    # Scan the whole history for insertions of the value, because the caller has scanned only a part of it so far.
     indexed_ops = problem.iter_with_budget(enumerate(problem.operations))
     puts = [index for index, op in indexed_ops if op.f == model.puts and freeze(op.value) == value]
     if len(puts) > 1:
@@ -197,15 +197,16 @@ def sort_elements_by_presence_start(elements: Iterable[Element]) -> list[Element
 
 
 def find_elements_covering_interval(elements: Sequence[Element], start: int, end: int) -> list[Element]:
-    """Returns as few elements as possible that together keep the container non-empty from `start` to `end`.
+    """Returns as few elements as possible that together keep the queue or stack non-empty from `start` to `end`.
 
-    Such elements must exist. The greedy choice is optimal: among the elements that are certainly present at the first
-    uncovered moment, choose the one that stays longest.
+    The caller must already know that some element is present at every moment of this period.
     """
     candidates = sort_elements_by_presence_start(elements)
     cover: list[Element] = []
     next_candidate = 0
     while start < end:
+        # Of the elements that are certainly present at `start`, pick the one that stays longest. Then continue from the
+        # time at which it may leave. This greedy choice needs the fewest elements.
         longest: Element | None = None
         while next_candidate < len(candidates) and candidates[next_candidate].put_end <= start:
             if longest is None or candidates[next_candidate].take_start > longest.take_start:

@@ -1,17 +1,11 @@
-"""Checks the history of a lock with an owner by sorting its critical sections.
+"""Checks the linearizability of a lock that only its holder may release, by sorting its critical sections.
 
-A *critical section* consists of one holder's operations from the acquire of a free lock to the release that frees it.
-While a holder has the lock, every operation of another holder is illegal. The operations of one holder are sequential
-(otherwise the algorithm gives up). So a critical section is contiguous in every linearization, and a linearization is
-an order of critical sections.
+A critical section is one client's operations from acquiring the free lock to releasing it. No other client's operation
+can succeed in between. So finding a linearization means finding an order of the critical sections.
 
-Section i must precede section j if and only if i's acquire returned before j's release was invoked. These two events
-are the earliest return in i and the latest invocation in j, so the theorem in `unique_value_registers.py` applies
-(Gibbons & Korach 1997): the history is linearizable if and only if no two sections must each precede the other.
-
-A section without a release must come last. An info release is assumed to have taken effect, because closing its section
-can only help. An info acquire is left out, because no operation of its holder follows it. Fencing tokens determine the
-order of the sections, so with tokens only that one order has to be checked.
+Section A must precede section B if A's acquire returned before B's release was invoked. The history is linearizable if
+and only if no two sections must each precede the other. This is the theorem of Gibbons & Korach 1997, which is proved
+in `unique_value_registers.py`.
 """
 
 from __future__ import annotations
@@ -37,16 +31,19 @@ class _CriticalSection(msgspec.Struct):
 
     @property
     def zone_key(self) -> tuple[int, bool]:
-        """Returns a sort key that puts the lock's critical sections into the order in which they can have happened.
+        """Returns a sort key that puts the lock's critical sections into chronological order.
 
-        If any order of the sections respects real time, the sorted order does, so no other order needs to be tried.
-        `unique_value_registers.py` sorts by the same key, and has the proof.
+        If the sorted order violates real time, then every other order does too, so only the sorted order needs
+        checking. `unique_value_registers.py` sorts by the same key, and explains why.
         """
         return min(self.earliest_return, self.latest_invocation), self.earliest_return < self.latest_invocation
 
 
 def check_lock_history(problem: Problem) -> Outcome:
-    """Checks a lock with an owner. Gives up if two operations of one holder overlap."""
+    """Checks the linearizability of a lock that only its holder may release.
+
+    Returns `GaveUp` (no verdict) if two operations of the same client overlap in time.
+    """
     model = problem.model
     if not isinstance(model, OwnerLock | FencingLock):
         return GaveUp("the object is not a lock with an owner")
@@ -65,10 +62,12 @@ def check_lock_history(problem: Problem) -> Outcome:
         if isinstance(holder_sections, Invalid | GaveUp):
             return holder_sections
         sections += holder_sections
+    # A critical section that never releases the lock must come last, so there can be at most one.
     unreleased = [section for section in sections if section.latest_invocation == NEVER]
     if len(unreleased) > 1:
         return Invalid(problem.operations_at([section.ops[0] for section in unreleased[:2]]))
     if isinstance(model, FencingLock):
+        # Fencing tokens must increase, so the only possible order of the critical sections is by token.
         sections.sort(key=lambda section: int(problem.operations[section.ops[0]].result))
         for earlier, later in pairwise(section.ops[0] for section in sections):
             if freeze(problem.operations[earlier].result) == freeze(problem.operations[later].result):
@@ -89,6 +88,7 @@ def _split_into_critical_sections(
     for index in holder_ops:
         is_info = problem.returned[index] == NEVER
         if problem.operations[index].f == "acquire":
+            # Ignore an acquire that timed out. The client has no later operation that could depend on it.
             if is_info:
                 continue
             if hold_count and not reentrant:
@@ -99,10 +99,11 @@ def _split_into_critical_sections(
             hold_count += 1
         elif hold_count:
             sections[-1].ops.append(index)
+            # A release that timed out counts as successful too, because a free lock never blocks another client.
             hold_count -= 1
             if not hold_count:
                 sections[-1].latest_invocation = problem.invoked[index]
-        elif not is_info:  # The holder released a lock that it did not hold.
+        elif not is_info:  # The client successfully released a lock that it did not hold.
             evidence = [index]
             if sections:
                 evidence = [*sections[-1].ops, index]
@@ -111,9 +112,10 @@ def _split_into_critical_sections(
 
 
 def _linearize_critical_sections(problem: Problem, sections: list[_CriticalSection]) -> Valid | Invalid:
-    """Builds a linearization by joining the lock's critical sections, which must be sorted by time.
+    """Builds a linearization by concatenating the lock's critical sections in the given order.
 
-    Returns Invalid if two sections overlap. The evidence is the first and the last operation of both.
+    Returns Invalid if one section acquired the lock before an earlier section began to release it. The result then
+    lists the first and the last operation of both sections.
     """
     released_last: _CriticalSection | None = None
     for section in sections:

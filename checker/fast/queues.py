@@ -1,36 +1,16 @@
 """Checks the linearizability of queues with distinct elements in O(n log n) time, without a search.
 
-The text below uses two terms from `insert_remove_matching.py`. An element's *span* is the period in which it is
-certainly in the queue. A *free gap* is a moment between two events at which the queue may be empty.
+The history of such a FIFO queue is invalid if and only if one of these things happens:
 
-A history of a queue with distinct elements is invalid if and only if an element is dequeued without having been
-enqueued, or twice, or before it was enqueued, or out of order, or if a dequeue found the queue empty although its whole
-interval is covered by spans. See Henzinger, Sezgin & Vafeiadis 2013 ("Aspect-oriented linearizability proofs", theorem
-5) and Bouajjani, Emmi, Enea & Hamza 2015 ("On reducing linearizability to state reachability", section 4). This module
-also constructs a linearization if none of these violations occurs.
+- An element is dequeued twice, or before it was enqueued, or without having been enqueued.
+- Two elements are dequeued out of order.
+- A dequeue finds the queue empty, although the queue was certainly non-empty for the whole duration of that dequeue.
 
-*Ordering the elements.* Element a must precede element b if a's enqueue ends before b's enqueue starts, or if a's
-dequeue ends before b's dequeue starts. The intervals are narrowed as in `insert_remove_matching.Element`, and an
-element that is never dequeued counts as dequeued after the end of the history. If these two relations contradict each
-other for no pair, then some remaining element can always be next. Let a be the remaining element whose enqueue ends
-first, and b the one whose dequeue ends first. If neither can be next, then b's dequeue ends before a's starts, and a's
-enqueue ends before b's starts, which is a contradicting pair.
+Otherwise this module constructs a linearization. If some dequeues timed out and others found the queue empty, the
+module may give up and leave the history to the general search.
 
-*Constructing the linearization.* Linearize each enqueue at the latest start of any enqueue up to it in this order.
-Linearize each dequeue in the same way, but not before its enqueue. Each point lies in its operation's interval, because
-otherwise a later element would have to precede this one. The enqueues are then in order, and so are the dequeues.
-
-*Empty dequeues.* Consider a free gap t. Each element either was certainly enqueued before t and may also have been
-dequeued by then, or it may be enqueued after t. An element that must precede one of the first kind is itself of the
-first kind, so the order can be split at t with all elements of the first kind in front. An empty dequeue can therefore
-be linearized in any free gap of its interval, independently of the other empty dequeues.
-
-*Info dequeues* may have removed any element. An element that no completed dequeue returned needs an info dequeue if it
-precedes an element that was dequeued, and that info dequeue must have been invoked before the other dequeue returned.
-The elements with the earliest deadlines get the info dequeues with the earliest invocations. If there are no empty
-dequeues, this greedy assignment is exact by Hall's marriage theorem, because the sets of candidates are nested. With
-empty dequeues, the history is valid if the assignment yields a linearization, and invalid if it is invalid even without
-the elements that were never dequeued. The remaining cases are left to the search.
+For proofs, see Henzinger, Sezgin & Vafeiadis 2013 ("Aspect-oriented linearizability proofs", theorem 5) and Bouajjani,
+Emmi, Enea & Hamza 2015 ("On reducing linearizability to state reachability", section 4).
 """
 
 from __future__ import annotations
@@ -63,6 +43,8 @@ def check_fifo_queue_history(problem: Problem) -> Outcome:
         return matching
     if not matching.info_takes:
         return _linearize_queue_operations(problem, matching)
+    # A timed-out dequeue may have removed any element. So first check only the elements that completed dequeues
+    # returned. A violation among those is real, whatever the timed-out dequeues did.
     outcome = _linearize_queue_operations(problem, matching.without_untaken_elements())
     if isinstance(outcome, Invalid):
         return outcome
@@ -72,10 +54,12 @@ def check_fifo_queue_history(problem: Problem) -> Outcome:
     )
     if isinstance(outcome, Valid):
         return outcome
+    # The check above assigned the missing elements to the timed-out dequeues greedily, earliest deadline first. If no
+    # dequeue found the queue empty, no other assignment can do better (by Hall's marriage theorem).
     if not matching.empty_takes:
-        # More elements vanished from the queue than the indeterminate dequeues could have removed in time.
-        # The verdict lists no operations as evidence.
-        # Those in `outcome` conflict only under one choice of what the indeterminate dequeues removed.
+        # More elements vanished from the queue than the timed-out dequeues could have removed in time. No operations
+        # are reported as proof, because the conflict found above depends on a guess about which dequeue removed which
+        # element.
         return Invalid()
     return GaveUp("indeterminate dequeues may have removed the missing elements")
 
@@ -87,8 +71,8 @@ def _find_dequeue_deadlines(problem: Problem, matching: Matching) -> dict[int, i
     holds if a dequeue found the queue empty after a was enqueued. The result maps the index of each such enqueue to its
     deadline.
     """
-    # A pair (start, end) means that every element enqueued before `start` must have left the queue by `end`.
-    # Each dequeue gives such a pair: by its return, all elements ahead of the one that it took are gone.
+    # A pair (start, end) means that every element enqueued before `start` must have left the queue by `end`. For
+    # example, if X was dequeued, all elements enqueued before X must be gone when the dequeue of X returns.
     constraints = [(element.put_start, element.take_end) for element in matching.elements if element.take is not None]
     constraints += [(problem.invoked[take], problem.returned[take]) for take in matching.empty_takes]
     constraints.sort()
@@ -114,7 +98,7 @@ def _linearize_queue_operations(problem: Problem, matching: Matching) -> Valid |
     segments: list[list[Element]] = [[] for _ in range(len(gaps) + 1)]
     for element in matching.elements:
         segments[bisect_left(gaps, element.put_end)].append(element)
-    # Positions are doubled, so that an odd number can stand for the moment between two events.
+    # Event i gets the time 2 * i, so that 2 * i + 1 can stand for the moment between events i and i + 1.
     points = [(2 * gap + 1, _EMPTY_TAKE, 0, take) for take, gap in empty_take_gaps.items()]
     segment_starts = [0, *(2 * gap + 1 for gap in gaps)]
     rank = 0
@@ -125,9 +109,13 @@ def _linearize_queue_operations(problem: Problem, matching: Matching) -> Valid |
             return Invalid(problem.operations_at(list_operation_indices_of_elements(order)))
         for element in order:
             rank += 1
+            # Each enqueue takes effect as early as possible: once it has been invoked and the previous enqueue has
+            # taken effect. This is never after it returned, or FIFO order would have put the element further ahead.
             put_point = max(put_point, 2 * element.put_start)
             points.append((put_point, _PUT, rank, element.put))
             if element.take is not None:
+                # A dequeue takes effect once it has been invoked, its element is enqueued, and the previous dequeue has
+                # taken effect.
                 take_point = max(take_point, put_point, 2 * element.take_start)
                 points.append((take_point, _TAKE, rank, element.take))
     points.sort()
@@ -135,7 +123,13 @@ def _linearize_queue_operations(problem: Problem, matching: Matching) -> Valid |
 
 
 def _order_elements_fifo(elements: list[Element]) -> list[Element] | tuple[Element, Element]:
-    """Returns the elements in a feasible FIFO order, or a pair of elements that must each precede the other."""
+    """Returns the elements in an order in which they could have passed through a FIFO queue.
+
+    Element A must precede element B if A's enqueue ends before B's enqueue starts. The same holds for their dequeues.
+    An element that is never dequeued counts as dequeued after the end of the history.
+
+    If there is no valid order, returns a tuple of two elements that must each precede the other.
+    """
     # Both lists are sorted in descending order, so that the earliest element can be popped.
     by_put_end = sorted(elements, key=lambda element: -element.put_end)
     by_take_end = sorted(elements, key=lambda element: -element.take_end)
@@ -146,6 +140,8 @@ def _order_elements_fifo(elements: list[Element]) -> list[Element] | tuple[Eleme
             by_put_end.pop()
         while by_take_end[-1].put in ordered_puts:
             by_take_end.pop()
+        # Only two candidates for the next element need to be tried: the one whose enqueue ends first, and the one whose
+        # dequeue ends first. If neither can be next, each of the two must precede the other.
         first_put, first_taken = by_put_end[-1], by_take_end[-1]
         if first_put.take_start <= first_taken.take_end:
             next_element = first_put
@@ -164,14 +160,8 @@ def check_unordered_queue_history(problem: Problem) -> Outcome:
     The elements are independent of each other. So a history is invalid in exactly these cases:
 
     - An element is dequeued twice, or before it was enqueued, or without having been enqueued.
-    - A dequeue finds the queue empty, although it certainly held some element throughout that dequeue.
-
-    Otherwise a linearization is built. Each empty dequeue takes effect at a moment when the queue may be empty. If an
-    element's enqueue and dequeue overlap, both take effect at the same point. Any other element is enqueued as late and
-    dequeued as early as possible. The queue is then really empty at each chosen moment.
-
-    An indeterminate dequeue matters only if it removed an element that an empty dequeue would have found. So a history
-    that is valid without its indeterminate dequeues is valid. Any other such history is left to the general search.
+    - A dequeue finds the queue empty, although the queue was certainly non-empty for the whole duration of that
+      dequeue.
     """
     if not isinstance(problem.model, UnorderedQueue):
         return GaveUp("the object is not an unordered queue")
@@ -180,6 +170,8 @@ def check_unordered_queue_history(problem: Problem) -> Outcome:
         return matching
     empty_take_gaps = find_times_for_empty_removals(problem, matching)
     if isinstance(empty_take_gaps, Invalid):
+        # A dequeue found the queue empty when it should not have. But a timed-out dequeue may have emptied the queue,
+        # so leave the decision to the general search.
         if matching.info_takes:
             return GaveUp("indeterminate dequeues may have removed the missing elements")
         return empty_take_gaps
@@ -187,6 +179,8 @@ def check_unordered_queue_history(problem: Problem) -> Outcome:
     # If an element is enqueued and dequeued at the same time, the enqueue sorts first.
     points = [(2 * gap + 1, take, _EMPTY_TAKE, take) for take, gap in empty_take_gaps.items()]
     for element in matching.elements:
+        # Enqueue as late and dequeue as early as possible, so that the queue is empty whenever it can be. If an
+        # element's enqueue and dequeue overlap, both take effect at the same moment.
         if element.put_end < element.take_start:
             put_position = element.put_end
         else:

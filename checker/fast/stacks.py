@@ -1,38 +1,22 @@
 """Checks the history of a stack with distinct elements by repeatedly removing an element that can be at the bottom.
 
-For example, if a is pushed before all other elements and popped after them, a is at the bottom. The history is then
-valid exactly if it is valid without a.
+For example, if X is pushed before all other elements and popped after them, X is at the bottom. The history is then
+linearizable if and only if it is linearizable without X. An element that is never popped counts as popped after the end
+of the history.
 
-The idea of removing one element at a time without changing the verdict is from Lee & Mathur 2024 ("Efficient
-decrease-and-conquer linearizability monitoring", arXiv 2410.04581) and Abdulla et al. 2025 ("Efficient linearizability
-monitoring", PLDI). The short proof below is our own.
-`insert_remove_matching.py` defines spans, free gaps and empty takes.
-An element that is never popped counts as popped after the end of the history.
+An element is certainly on the stack from the return of its push to the invocation of its pop. This period is called its
+*span*. The algorithm has three steps:
 
-The proof uses two facts about sequential stack histories. A legal history stays legal when the push and the pop of one
-element are removed. And the concatenation of two legal histories is legal if the first one ends with an empty stack.
+1. Set aside each element whose push and pop overlap. It can be pushed and popped at once, without affecting the others.
+2. Split the other elements at each moment that lies in no span, because the stack can be empty then. Each resulting
+   group is called a *component*, and is checked on its own.
+3. In each component, remove an element that can be at the bottom, and repeat from step 2. If there is no such element,
+   the history is not linearizable.
 
-1. *An element without a span can be left out.* Some point lies in both its push and its pop. In any linearization of
-   the other elements, the two can be inserted at that point, one directly after the other.
-2. *A free gap splits the history.* Each span lies either before the gap or after it. Take a linearization and move the
-   elements before the gap to the front. Both parts are legal, so their concatenation is legal. It also respects real
-   time, because all operations of the first part start before the gap and all operations of the second part end after
-   it. So the parts can be decided independently, and an empty pop can be linearized in any free gap of its interval,
-   but nowhere else.
-3. *A component has a single bottom element.* A component is a set of elements whose spans cover an interval from l to r
-   without a free gap. If its linearization were a concatenation of two, the point between them would lie in no span. So
-   some element x is pushed before all others and popped after them, which means that its push starts before l and its
-   pop ends after r. Any element with this property can be chosen as x: if the component has a linearization, then so
-   does the component without x, and the push and the pop of x fit around that. So x is removed and the rest is decided
-   recursively. If there is no such x, there is no linearization. By the same argument there is none for a few elements
-   whose spans already cover l to r, and those are reported as the evidence.
+This takes O(n log n) time if the number of concurrent pushes is bounded.
 
-The algorithm takes O(n log n) time if the number of concurrent pushes is bounded. It uses a segment tree that counts
-how many spans cover each gap.
-
-An info pop may have removed any element. The history is valid if it has a linearization in which the info pops did not
-take effect, or in which they removed the elements that most urgently had to go. It is invalid if the popped elements
-alone have no linearization. The remaining cases are left to the search.
+The idea of removing one element at a time is from Lee & Mathur 2024 ("Efficient decrease-and-conquer linearizability
+monitoring", arXiv 2410.04581) and Abdulla et al. 2025 ("Efficient linearizability monitoring", PLDI).
 """
 
 from __future__ import annotations
@@ -76,6 +60,8 @@ def check_stack_history(problem: Problem) -> Outcome:
     outcome = _linearize_stack_operations(problem, matching)
     if not matching.info_takes or isinstance(outcome, Valid):
         return outcome
+    # The history is invalid if no timed-out pop took effect, but such a pop may have removed any element. So check only
+    # the elements that completed pops returned. A violation among those is real in any case.
     outcome = _linearize_stack_operations(problem, matching.without_untaken_elements())
     if isinstance(outcome, Invalid):
         return outcome
@@ -88,11 +74,12 @@ def check_stack_history(problem: Problem) -> Outcome:
 
 
 def _guess_pop_deadlines(matching: Matching) -> dict[int, int]:
-    """Guesses which elements the indeterminate pops removed, and by when each must have been gone.
+    """Guesses which elements the timed-out pops removed, and by when each element must have been gone.
 
-    Suppose that b was pushed while a was certainly on the stack, and that only a is known to have been popped. Then b
-    lay on top of a, and must be gone when the pop of a returns. This is only a heuristic, because other elements may
-    need an indeterminate pop as well. The result maps the index of each such push to its deadline.
+    For example, suppose that Y was pushed on top of X, and that a pop returned X but none returned Y. Then a timed-out
+    pop must have removed Y before the pop of X returned. This rule is only a heuristic, and can miss elements.
+
+    Returns a dictionary from the index of an element's push to the element's deadline.
     """
     popped = sorted(matching.without_untaken_elements().elements, key=lambda element: element.take_end)
     pop_ends = [element.take_end for element in popped]
@@ -119,14 +106,14 @@ def _linearize_stack_operations(problem: Problem, matching: Matching) -> Valid |
 
 
 def _build_witness(matching: Matching, stack_ops: list[_StackOp], empty_take_gaps: dict[int, int]) -> list[int]:
-    """Completes a stack's linearization, given the order of the pushes and pops in `stack_ops`.
+    """Returns a full linearization of a stack's history, given the order of most pushes and pops in `stack_ops`.
 
-    Two kinds of operations are still missing: pops that found the stack empty, and push/pop pairs that overlap in time.
-
-    Each operation takes effect as early as possible. Event i gets the time 2 * i, so that 2 * i + 1 can stand for the
-    moment between two events.
+    This inserts the operations that `stack_ops` leaves out. They are the pops that found the stack empty, and the push
+    and pop of each element whose two operations overlap in time.
     """
-    points: list[tuple[int, int, int]] = []  # (point, sequence number that breaks ties, operation index)
+    # Each entry is (linearization time, tie-breaker, operation index). Every operation gets the earliest possible time.
+    # Event i has the time 2 * i, so that 2 * i + 1 can stand for the moment between two events.
+    points: list[tuple[int, int, int]] = []
     empty_pops = sorted(((gap, take) for take, gap in empty_take_gaps.items()), reverse=True)
     point = 0
     stack_depth = 0
@@ -149,7 +136,7 @@ def _build_witness(matching: Matching, stack_ops: list[_StackOp], empty_take_gap
         points.append((point, len(points), take))
     for element in matching.elements:
         if element.put_end >= element.take_start:
-            # The condition above is false for an element that is never popped, so `take` is set.
+            # This element's push and pop overlap in time, so it does have a pop.
             assert element.take is not None
             point = 2 * max(element.put_start, element.take_start)
             points.append((point, len(points), element.put))
@@ -158,11 +145,15 @@ def _build_witness(matching: Matching, stack_ops: list[_StackOp], empty_take_gap
 
 
 # ---- Finding a last-in, first-out order of the elements
-# Each element's push returned before its pop began. The elements are sorted by the return of their push.
 
 
 def _order_elements_lifo(elements: Sequence[Element]) -> list[_StackOp] | tuple[Element, ...]:
-    """Returns the pushes and pops of the elements in a feasible LIFO order, or elements that have no such order."""
+    """Returns the pushes and pops of the elements in a last-in, first-out order that respects real time.
+
+    If there is no such order, returns a tuple of elements that conflict with each other.
+
+    The caller must pass only elements whose push returned before their pop began, sorted by the return of the push.
+    """
     remaining = _RemainingElements(elements)
     order: list[_StackOp] = []
     # Each task is either a group of elements to order, or the index of an element to pop next.
@@ -202,9 +193,10 @@ def _order_few_elements_lifo(elements: list[Element], order: list[_StackOp]) -> 
 
 
 def _find_lifo_counterexample(elements: list[Element]) -> tuple[Element, ...]:
-    """Returns a small subset of the elements that already violates last-in, first-out order.
+    """Returns a small subset of the elements that is enough to violate last-in, first-out order.
 
-    It comes from the first group of elements that overlap in time and of which none can be the bottom of the stack.
+    The subset keeps the stack non-empty for some period, so one of its elements would have to be at the bottom
+    throughout. But none of them can be both pushed first and popped last.
     """
     for component in _split_into_components(elements):
         if len(component) == len(elements):
@@ -219,13 +211,17 @@ def _find_lifo_counterexample(elements: list[Element]) -> tuple[Element, ...]:
 
 
 def _find_bottom_element(component: list[Element]) -> Element | None:
-    """Returns an element that can have been pushed before all others and popped after them, or None if none can."""
+    """Returns an element that could be pushed first and popped last among these elements, or None if there is none."""
+    # The stack is never empty while these elements are pushed and popped, so one of them must stay at the bottom
+    # throughout. If several qualify, any will do, because a legal stack history stays legal without one element.
     start = component[0].put_end
     end = max(element.take_start for element in component)
     return next((element for element in component if element.put_start < start and element.take_end > end), None)
 
 
 def _split_into_components(elements: Sequence[Element]) -> list[list[Element]]:
+    # Start a new group at each moment at which the stack can be empty. This split loses no solution. Any linearization
+    # can be rearranged to push and pop all of the earlier group first, and it stays legal and respects real time.
     components: list[list[Element]] = []
     end = -1
     for element in elements:
@@ -237,11 +233,13 @@ def _split_into_components(elements: Sequence[Element]) -> list[list[Element]]:
 
 
 class _RemainingElements:
-    """Tracks the stack elements that are not ordered yet, in groups (components) that keep the stack non-empty.
+    """Tracks the stack elements that have not been placed in the linearization yet.
 
-    An element's *span* is the period in which it is certainly on the stack. Elements with overlapping spans belong to
-    the same group. An element is identified by its *rank*, which is its index when sorted by the start of the span. The
-    distinct starts and ends of all spans divide time into *gaps*, which are numbered from 0.
+    The elements are numbered in the order in which their pushes returned, and this number is called the *rank*. Time is
+    divided into numbered intervals, called *gaps*. A new gap starts whenever a push returns or a pop is invoked.
+
+    The class counts the elements that are certainly on the stack in each gap. Where that count is 0, the elements split
+    into independent groups, called *components*.
     """
 
     def __init__(self, elements: Sequence[Element]) -> None:
@@ -266,9 +264,9 @@ class _RemainingElements:
         self._open_pushes = self._find_open_pushes()
 
     def _find_open_pushes(self) -> list[list[int]]:
-        """Returns, for each element, the elements whose pushes are still running when its own push returns.
+        """Returns a list whose entry i holds the indices of the pushes that are running just before push i returns.
 
-        Each list includes the element itself. Elements are given by their index (rank).
+        Entry i includes i itself.
         """
         events = [(element.put_start, False, rank) for rank, element in enumerate(self._elements)]
         events += [(element.put_end, True, rank) for rank, element in enumerate(self._elements)]
@@ -283,10 +281,10 @@ class _RemainingElements:
         return open_pushes
 
     def find_components(self, first_rank: int, end_gap: int) -> list[_Component]:
-        """Splits the elements that are not ordered yet into groups that can be ordered independently of each other.
+        """Splits the remaining elements into groups, at each moment at which the stack could be empty.
 
-        A group ends at the first moment at which no element is certainly on the stack. Only the elements from index
-        `first_rank` on are split, and only up to the moment `end_gap`.
+        Each group can then be ordered on its own. The scan starts at the element with index `first_rank`, and stops at
+        the time `end_gap`.
         """
         components = []
         while self._start_gaps[first_rank] < end_gap:
@@ -296,7 +294,7 @@ class _RemainingElements:
         return components
 
     def _find_first_remaining_rank(self, rank: int) -> int:
-        """Returns the index of the first element from `rank` on that has not been removed.
+        """Returns the smallest index, at or after `rank`, of an element that has not been removed.
 
         Path compression lets later calls skip the removed elements.
         """
@@ -309,7 +307,7 @@ class _RemainingElements:
         return rank
 
     def list_members(self, component: _Component, limit: int) -> list[Element]:
-        """Returns the first `limit` elements of a group of elements that overlap in time."""
+        """Returns up to `limit` elements of the group `component`, in the order in which their pushes returned."""
         rank, end_gap = component
         members: list[Element] = []
         while self._start_gaps[rank] < end_gap and len(members) < limit:
@@ -318,7 +316,7 @@ class _RemainingElements:
         return members
 
     def find_bottom(self, component: _Component) -> int | None:
-        """Returns the index of an element that can be the bottom of the stack for this group, or None."""
+        """Returns the index of an element that could be pushed first and popped last in `component`, or None."""
         first_rank, end_gap = component
         for rank in self._open_pushes[first_rank]:
             is_member = self._is_remaining[rank] and self._end_gaps[rank] <= end_gap
@@ -327,9 +325,10 @@ class _RemainingElements:
         return None
 
     def remove_bottom(self, bottom: int, component: _Component) -> list[_Component]:
-        """Removes the element that was chosen as the bottom of the stack from its group, and regroups the others.
+        """Removes the element `bottom` from the group of elements `component`, and returns the groups that remain.
 
-        Without that element, the stack may be empty at more moments. So the rest may fall into several groups.
+        A group ends wherever the stack could be empty. Removing an element can create more such moments, so one group
+        may split into several.
         """
         first_rank, end_gap = component
         previous_rank, next_rank = self._previous[bottom], self._next[bottom]
@@ -359,7 +358,7 @@ class _SpanCountTree:
             self._minima[node] = min(self._minima[2 * node], self._minima[2 * node + 1])
 
     def remove_span(self, start_gap: int, end_gap: int) -> None:
-        """Removes an element that was on the stack from `start_gap` up to `end_gap`, by decrementing those counts."""
+        """Subtracts 1 from the stored stack depth of each time interval in `range(start_gap, end_gap)`."""
         minima, offsets = self._minima, self._offsets
         left, right = start_gap + self._leaf_count, end_gap + self._leaf_count
         boundary_leaves = (left, right - 1)
@@ -384,7 +383,10 @@ class _SpanCountTree:
                 minima[node] = smallest + offsets[node]
 
     def first_free_gap(self, start_gap: int) -> int:
-        """Returns the first moment (gap) from `start_gap` on at which the stack may be empty. There must be one."""
+        """Returns the index of the first time interval, at or after `start_gap`, in which the stack could be empty.
+
+        The caller must ensure that such an interval exists.
+        """
         minima, offsets = self._minima, self._offsets
         node = start_gap + self._leaf_count
         ancestor_offset = 0
@@ -392,14 +394,14 @@ class _SpanCountTree:
         while ancestor > 1:
             ancestor >>= 1
             ancestor_offset += offsets[ancestor]
-        # The goal is the next moment at which no element is certainly on the stack, that is, a leaf with the count 0.
-        # First move right through the segment tree, to the first subtree whose minimum is 0.
+        # Each leaf of this segment tree holds the stack depth at one moment, and the goal is the next leaf with depth
+        # 0. First move right until a subtree has the minimum 0.
         while minima[node] + ancestor_offset:
             while node & 1:  # The next subtree after a right child is the right sibling of one of its ancestors.
                 node >>= 1
                 ancestor_offset -= offsets[node]
             node += 1
-        # Then descend to the leftmost leaf of that subtree whose count is 0.
+        # The subtree under `node` contains a leaf with stack depth 0. Descend to the leftmost such leaf.
         while node < self._leaf_count:
             ancestor_offset += offsets[node]
             node *= 2

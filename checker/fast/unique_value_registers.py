@@ -1,29 +1,14 @@
-"""Checks registers in which each observed value was written once, with the Gibbons-Korach zone algorithm.
+"""Checks the linearizability of a register in which each observed value was written only once.
 
-This is the algorithm of Gibbons & Korach 1997 ("Testing shared memories") for reads and writes with a known read
-mapping, extended by chains of compare-and-set (cas). It applies to workloads with unique values, after
-`search/resolve_info_ops.py` has eliminated the info operations.
+This is the zone algorithm of Gibbons & Korach 1997 ("Testing shared memories"), extended to compare-and-set (cas).
+Timed-out operations must first be eliminated by `search/resolve_info_ops.py`.
 
-A *block* consists of a write (or the initial value), the reads of its value, the cas that replaces that value, the
-reads of the new value, and so on. The operations that require the same value form one *link* of the block's chain. A
-block is contiguous in every linearization, because nothing else may change the state between a write and the last read
-or cas of its value. So a linearization is an order of blocks. A block's *zone* is bounded by its earliest return and
-its latest invocation, and block i must precede block j if and only if earliest_return(i) < latest_invocation(j).
+The operations are grouped into *blocks*. A block is a write, the reads of its value, the cas that replaces that value,
+the reads of the new value, and so on. For example, write(1), read 1, cas(1, 2), read 2 is one block. The initial value
+starts a block too. No other write can take effect in the middle of a block, so a linearization is an order of blocks.
 
-Theorem: the history is linearizable if and only if
-
-- every block is consistent: no operation returns before an operation of an earlier link is invoked, no value is
-  replaced by two cas operations, and there is no cycle of cas operations that no write leads into; and
-- no two blocks must each precede the other.
-
-The blocks can be ordered unless "must precede" has a cycle. It is enough to consider pairs of blocks, because every
-cycle contains two blocks that must each precede the other. To see this, let m be the block in the cycle with the
-greatest latest_invocation, and let the cycle continue m, n, p. So m must precede n. Since n must precede p,
-earliest_return(n) < latest_invocation(p), which is at most latest_invocation(m) by the choice of m. So n must also
-precede m.
-
-An operation that neither requires nor produces a value (a ping, or a read with an unknown result) belongs to no block,
-because it is legal anywhere and changes nothing. It is left out, and inserted into the linearization afterwards.
+Block A must precede block B if some operation of A returned before some operation of B was invoked. The history is
+linearizable if and only if each block is valid on its own, and no two blocks must each precede the other.
 
 The loops run as plain Python for small histories and are compiled for large ones (see `transactions/jit.py`).
 """
@@ -61,18 +46,19 @@ class Blocks(NamedTuple):
     # These columns are indexed by value.
     is_required: Column  # 1 if some read returned the value or some cas expected it, and 0 otherwise.
     producer: Column  # The operation that produces the value, or `_INITIAL_PRODUCER`.
-    consumer: Column  # The cas that replaces the value.
-    first_reader: Column  # The reader of the value that returned first.
+    consumer: Column  # For each register value, the cas that overwrites it.
+    first_reader: Column  # For each register value, the read of it that finished first.
     last_reader: Column  # Of the reads that returned the value, the one that was invoked last.
     block: Column
     # The value's depth in its cas chain. For write(1), cas(1, 2), value 1 has depth 0 and value 2 has depth 1.
     link: Column
-    # The remaining columns have one entry per block. Block 0 holds the operations that build on the initial value.
+    # The remaining arrays have one entry per block, which is a write with the reads and cas operations that depend on
+    # it. Block 0 starts with the register's initial value instead of a write.
     earliest_return: Column
     latest_invocation: Column
     earliest_return_op: Column
     latest_invocation_op: Column
-    # The write that starts each block, except for block 0, which starts with the initial value.
+    # The indices of the plain writes. `roots[i]` is the first operation of the group (block) with number i + 1.
     roots: Column
 
 
@@ -81,7 +67,10 @@ _BLOCK_COLUMN_COUNT = 4
 
 
 def index_writers_and_readers(arrays: ProblemArrays, blocks: Blocks, initial_value: int, evidence: Column) -> int:
-    """Finds the write, the reads and the replacing cas of each value. Returns a status code."""
+    """Records, for each register value, which operations wrote it, read it, and overwrote it with a cas.
+
+    Returns `_CONSISTENT`, `_INCONSISTENT` or `_SEVERAL_PRODUCERS`.
+    """
     requires, produces, invoked, returned = arrays.requires, arrays.produces, arrays.invoked, arrays.returned
     for index in range(len(requires)):
         if requires[index] != NONE:
@@ -115,9 +104,10 @@ def index_writers_and_readers(arrays: ProblemArrays, blocks: Blocks, initial_val
 
 
 def follow_cas_chains(arrays: ProblemArrays, blocks: Blocks, initial_value: int, evidence: Column) -> int:
-    """Groups each write with the chain of cas operations that build on it, and with the reads of their values.
+    """Groups each write with the reads and cas operations that depend on it, and stores the groups in `blocks`.
 
-    The initial value counts as a write. The groups are stored in `blocks`. Returns a status code.
+    For example, write(1), read 1, cas(1, 2), read 2 form one group. The initial value counts as a write. Returns
+    `_CONSISTENT`, `_INCONSISTENT` or `_SEVERAL_PRODUCERS`.
     """
     status = index_writers_and_readers(arrays, blocks, initial_value, evidence)
     if status != _CONSISTENT:
@@ -142,7 +132,8 @@ def follow_cas_chains(arrays: ProblemArrays, blocks: Blocks, initial_value: int,
             for first, last in ((blocks.first_reader[value], blocks.last_reader[value]), (consumer, consumer)):
                 if first == NONE:
                     continue
-                # It is a violation if this operation returned before an operation that must precede it was invoked.
+                # This operation must take effect after all those visited before it. That is impossible if it had
+                # already returned when one of them was invoked.
                 if returned[first] < latest_invocation:
                     evidence[0] = latest_invocation_op
                     evidence[1] = first
@@ -159,8 +150,8 @@ def follow_cas_chains(arrays: ProblemArrays, blocks: Blocks, initial_value: int,
         blocks.latest_invocation[block] = latest_invocation
         blocks.earliest_return_op[block] = earliest_return_op
         blocks.latest_invocation_op[block] = latest_invocation_op
-    # The loop above reached every value that stems from a write or from the initial value.
-    # Any other observed value is impossible, as when only cas(1, 2) produces 2 and only cas(2, 1) produces 1.
+    # Every observed value must trace back to a write or to the initial value. A value that the loop above did not reach
+    # comes from a cycle, such as cas(1, 2) and cas(2, 1) without a write of either value.
     for index in range(len(produces)):
         if arrays.requires[index] != NONE and blocks.block[arrays.requires[index]] == NONE:
             evidence[0] = index
@@ -177,17 +168,19 @@ def check_register_with_unique_values(arrays: ProblemArrays, *, witness: bool = 
     blocks = group_operations_by_cas_chain(arrays)
     if not isinstance(blocks, Blocks):
         return blocks
-    # A block (a write with its reads and cas operations) is contiguous in a linearization, so only order the blocks.
-    # Sort them by the smaller of two positions: their earliest return and their latest invocation.
-    # On a tie, a block whose operations all overlap in time goes first (Gibbons & Korach call it a "backward zone").
-    # If this puts block A before B although real time requires B first, then real time also requires A first.
-    # So if the sorted order of the blocks violates real time, every order does, and only this one needs checking.
-    # It violates real time if an operation returned before an operation of an earlier block was invoked.
+    # Find an order for the blocks, each of which is a write with the reads and cas operations that depend on it. Sort
+    # each block by its earliest return or its latest invocation, whichever comes first. On a tie, a block whose
+    # operations all overlap in time goes first (Gibbons & Korach call it a "backward zone").
     zone_starts = np.minimum(blocks.earliest_return, blocks.latest_invocation)
     is_forward_zone = blocks.earliest_return < blocks.latest_invocation
     order = np.argsort(2 * zone_starts + is_forward_zone, kind="stable")
+    # Check whether the sorted order violates real time. If it does, no other order can work. The sort puts two groups
+    # of operations in the wrong order only if real time requires each to precede the other.
     invocations = blocks.latest_invocation[order]
     conflicts = np.flatnonzero(blocks.earliest_return[order[1:]] < np.maximum.accumulate(invocations)[:-1])
+    # Two groups of operations always suffice as proof, because every cycle of "must precede" contains a cycle of two.
+    # To see why, take the group M with the latest invocation, and let the cycle continue M, N, P. Some operation of N
+    # returned before P's last invocation, and therefore before M's. So N must also precede M.
     if len(conflicts):
         later = conflicts[0] + 1
         earlier = int(np.argmax(invocations[:later]))
@@ -225,12 +218,15 @@ def group_operations_by_cas_chain(arrays: ProblemArrays) -> Blocks | Refuted | G
 
 
 def _build_refutation(evidence: Int64Array) -> Refuted:
-    """Returns the result "not linearizable", with the distinct operation indices in `evidence`. NONE is skipped."""
+    """Returns a "not linearizable" result that lists the distinct operations in the array `evidence`."""
     return Refuted(tuple(dict.fromkeys(index for index in evidence.tolist() if index >= 0)))
 
 
 def _build_witness(arrays: ProblemArrays, blocks: Blocks, block_order: Int64Array) -> Int64Array:
-    """Builds the linearization from the sorted blocks. Each write is followed by its reads, then by its cas."""
+    """Builds the linearization, given the order of the writes in `block_order`.
+
+    Each write is followed by the operations that depend on it, as in write(1), read 1, cas(1, 2), read 2.
+    """
     block_of_op = np.zeros(len(arrays.invoked), np.int64)
     rank_in_block = np.zeros(len(arrays.invoked), np.int64)
     block_of_op[blocks.roots] = np.arange(1, len(block_order))
@@ -241,6 +237,8 @@ def _build_witness(arrays: ProblemArrays, blocks: Blocks, block_order: Int64Arra
     block_rank = np.empty(len(block_order), np.int64)
     block_rank[block_order] = np.arange(len(block_order))
     order: Int64Array = np.lexsort((rank_in_block, block_rank[block_of_op]))
+    # An operation that neither reads nor writes a value, such as a ping, is legal anywhere. So it is inserted last, at
+    # a place that respects real time.
     noops = np.flatnonzero((arrays.requires == NONE) & (arrays.produces == NONE))
     if not len(noops):
         return order
@@ -250,23 +248,21 @@ def _build_witness(arrays: ProblemArrays, blocks: Blocks, block_order: Int64Arra
 def _insert_noops(arrays: ProblemArrays, order: Int64Array, noops: Int64Array) -> Int64Array:
     """Inserts no-ops, such as reads with an unknown result, into `order`, a linearization of the other operations.
 
-    A no-op is legal in every state, so its place only has to respect real time. Among the operations that returned
-    before the no-op was invoked, let x be the one that comes last in `order`. The no-op goes directly after x, or at
-    the start if there is no x. This place is correct:
+    A no-op is legal in every state, so its place only has to respect real time. It gets the earliest possible place:
+    directly after all operations that returned before it was invoked.
 
-    - Every operation that must precede the no-op is x or comes before x, by the choice of x.
-    - An operation that must follow the no-op was invoked after the no-op returned, and thus after x returned. So
-      `order` has that operation after x, and therefore after the no-op.
-    - Of two no-ops, the one that was invoked later has the same x or a later one. No-ops with the same x are sorted by
-      invocation. So the no-ops are in real-time order among themselves too.
+    This place is never too late. An operation that began after the no-op returned also began after all those operations
+    returned. So `order` already has it after them.
     """
     by_return = np.argsort(arrays.returned[order], kind="stable")
-    # `order[: prefix_lengths[k]]` is the shortest prefix of `order` that holds the first k operations to return.
-    # So a no-op that was invoked after exactly k returns belongs directly after that prefix.
+    # A no-op must follow every operation that returned before the no-op was invoked. If there are k such operations,
+    # they all lie within the first `prefix_lengths[k]` entries of `order`, and the no-op goes right after those
+    # entries.
     prefix_lengths = np.concatenate([[0], np.maximum.accumulate(by_return + 1)])
     earlier_return_counts = np.searchsorted(arrays.returned[order][by_return], arrays.invoked[noops])
     indices = np.concatenate([order, noops])
     primary_keys = np.concatenate([np.arange(1, len(order) + 1), prefix_lengths[earlier_return_counts]])
+    # No-ops that go to the same place are sorted by invocation, which keeps them in real-time order.
     secondary_keys = np.concatenate([np.full(len(order), -1, np.int64), arrays.invoked[noops]])
     merged: Int64Array = indices[np.lexsort((secondary_keys, primary_keys))]
     return merged
