@@ -16,11 +16,13 @@ _NEVER = 1 << 62
 def is_linearizable_by_brute_force(
     model: Model, operations: Sequence[Op], init: State, max_nodes: int = 2_000
 ) -> bool | None:
-    """Checks whether the operations are linearizable from the state `init`. Returns None after `max_nodes` nodes.
+    """Checks whether the operations are linearizable from the state `init`, by trying all orders.
 
-    Following Herlihy & Wing (1990), a linearization is an order that the model accepts, that contains every completed
-    operation, and that puts a before b whenever a returned before b was invoked. A node of the search consists of the
-    set of operations that are already linearized, as a bit mask, and the state after them.
+    Returns None if the search visits more than `max_nodes` nodes. A node is a pair: the set of operations that are
+    already linearized, as a bit mask, and the state after them.
+
+    This follows the definition in Herlihy & Wing (1990). The order must be legal for the model, contain every completed
+    operation, and respect real time.
     """
     ops = [op for op in operations if op.type != FAIL or model.observes(op)]
     completed_mask = sum(1 << index for index, op in enumerate(ops) if op.returned is not None)

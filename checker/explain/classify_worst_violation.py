@@ -1,15 +1,14 @@
-"""Finds the most severe violation in a non-linearizable object.
+"""Finds the most severe violation in the non-linearizable history of one key.
 
-The first impossible response is usually a stale read, which may hide something worse. Reads do not change the state,
-so they can be removed or weakened. If the remaining history is still invalid, that narrows down the problem:
+The first violation in a history is usually a stale read, but something worse may follow, such as a lost update. To find
+out, this module checks simplified versions of the history:
 
-| remaining history                              | conclusion if it is not linearizable                             |
-|------------------------------------------------|------------------------------------------------------------------|
-| updates, and reads invoked before all of them  | It is more than staleness, as each read may return any old state |
-| updates only                                   | The updates contradict each other                                |
-| updates and the last reads                     | An update was lost, if it is valid with all updates optional     |
+1. Drop all reads. If the history is still invalid, the updates contradict each other.
+2. Keep only the final reads. If they all miss an acknowledged update, that update was lost.
+3. Allow every read to return old data. If the history is now valid, stale reads are its only problem.
 
-Any other violation shows in one read whose result was never correct, or in two reads that contradict each other.
+If the history is still invalid in step 3, the module looks for a read whose result was never correct, or for two reads
+that contradict each other.
 """
 
 from __future__ import annotations
@@ -69,7 +68,10 @@ def find_worst_violation(
 
 
 def _classify_violation(model: Model, operations: Sequence[Op], meter: BudgetMeter) -> WorstViolation:
-    """Returns the most severe violation, with the operations that show it, or with none if all are needed."""
+    """Returns the most severe violation in the history of one key.
+
+    The result lists the operations that show the violation. The list is empty if they could not be narrowed down.
+    """
     if isinstance(operations, SelectedOperations) and operations.is_exact and len(operations) >= _MIN_OPS_FOR_ARRAYS:
         encoded = encode_operations_as_arrays.encode_register_history_as_arrays(model, operations.columns)
         if encoded is not None:
@@ -154,8 +156,8 @@ class _ReadAnalysis:
 
         To allow that, the invocations of the reads are moved to the start of the history.
         """
-        # The reads' invocations move to the positions 0, 1, 2 and so on. Two events must not share a position, so every
-        # other event moves later by the number of reads.
+        # A read that starts at the very beginning of the history may return any old value. So move each read's
+        # invocation to the front, and shift all remaining events back to make room.
         read_invocations = {op.invoked: index for index, op in enumerate(reads)}
         shift = len(reads)
         operations = []
@@ -232,9 +234,10 @@ class _ReadAnalysis:
         return WorstViolation(rules.DIVERGED, ())
 
     def _bisect_reads(self, reads: Sequence[Op], *extra_reads: Op) -> int:
-        """Returns the index of the first read that makes the history invalid when the reads are added one by one.
+        """Returns the smallest index i for which `reads[: i + 1]` make the history invalid, using binary search.
 
-        Each check includes all updates and `extra_reads`, and allows stale reads. A binary search keeps the checks few.
+        Each tested history also contains all updates and `extra_reads`. Reads may return stale data in these tests, so
+        only a worse violation counts.
         """
 
         def is_invalid_up_to(index: int) -> bool:
@@ -244,16 +247,17 @@ class _ReadAnalysis:
 
 
 def _has_enough_readers(readers: Collection[int | str], all_readers: Iterable[int | str]) -> bool:
-    """Checks whether enough reads missed an update to report it as lost. `readers` lists the process of each one.
+    """Checks whether enough reads missed an update to report the update as lost.
 
-    If only one client misses an update, it may still exist on another node. So at least two reads are needed, from
-    different processes. One process is enough if it is the only one that reads.
+    `readers` has the client process of each such read. Normally two different clients must have missed the update,
+    because one client might just be connected to a lagging node. If only one client reads at all, two of its reads are
+    enough.
     """
     return len(readers) > 1 and (len(set(readers)) > 1 or set(readers) == set(all_readers))
 
 
 def _classify_queue_or_stack(model: ElementContainer, operations: Sequence[Op]) -> WorstViolation:
-    """Checks each element separately for whether it was lost, or was taken although it was not present."""
+    """Looks for an element of a queue or stack that was lost, or that was removed although it was not present."""
     ops_by_element: dict[Hashable, list[Op]] = {}
     for op in operations:
         if op.f == model.puts:

@@ -64,7 +64,11 @@ def _diagnose_duplicate_id(impossible: Op, prefix: Sequence[Op]) -> Diagnosis:
 def _diagnose_queue_or_stack(
     model: ElementContainer, impossible: Op, prefix: Sequence[Op], all_ops: Sequence[Op]
 ) -> Diagnosis | None:
-    """Looks for an unexpected element, an empty response although an element was present, or a wrong order."""
+    """Explains why a queue or stack operation is not linearizable, or returns None if no simple rule applies.
+
+    A dequeue or pop may have returned an element that was not there, returned an element out of order, or wrongly
+    reported that there were no elements.
+    """
     if not model.is_empty_response(impossible) and impossible.f != model.puts:
         unexpected = _diagnose_unexpected_element(model, impossible, prefix, all_ops)
         if unexpected is not None:
@@ -169,11 +173,12 @@ def _describe_fifo_violation(puts: Sequence[Op], takes: dict[Hashable, Op]) -> s
 
 
 def _was_dequeued_out_of_order(first: Op, second: Op, takes: dict[Hashable, Op]) -> bool:
-    """Checks whether the element of the enqueue `second` was dequeued, although that of `first` was enqueued earlier.
+    """Checks whether the element enqueued by `second` may have overtaken the element enqueued by `first`.
 
-    The first element was certainly enqueued earlier if its enqueue returned before `second` was invoked. The same holds
-    if its dequeue returned by then, because an element can only be dequeued after it was enqueued.
+    This is true if `first` certainly took effect before `second`, and the element of `second` was dequeued. The caller
+    already knows that one of the two elements overtook the other, and only needs to know which.
     """
+    # An element was certainly enqueued by the time that its enqueue or its dequeue returned.
     first_ops = (first, takes.get(freeze(first.value)))
     returns = [op.returned for op in first_ops if op is not None and op.returned is not None]
     return any(end < second.invoked for end in returns) and freeze(second.value) in takes
@@ -194,7 +199,10 @@ def _describe_element_presence(put: Op, take: Op | None) -> str:
 def _diagnose_grow_only_set(
     model: GrowOnlySet, impossible: Op, prefix: Sequence[Op], all_ops: Sequence[Op]
 ) -> Diagnosis | None:
-    """Explains a read of a set by duplicated, unexpected or missing elements, or by a contradicting read."""
+    """Explains why a read of a grow-only set is not linearizable, or returns None if no simple rule applies.
+
+    The read may contain an element twice, contain one that was never added, miss one, or contradict another read.
+    """
     if impossible.f != "read":
         return None
     elements = get_elements_returned_by_read(impossible)
@@ -221,9 +229,10 @@ def _diagnose_grow_only_set(
 
 
 def _diagnose_conflicting_set_read(elements: set[Hashable], impossible: Op, prefix: Sequence[Op]) -> Diagnosis | None:
-    """Looks for another read of the set that contradicts this one.
+    """Looks for another read of the set that contradicts the read `impossible`.
 
-    That is an earlier read with an element that this read lacks, or a read that is neither a subset nor a superset.
+    For example, an earlier read returned {1, 2} and this one returned {1}. Or one read returned {1} and the other
+    returned {2}, which a set that only grows cannot do in either order.
     """
     reads = [op for op in prefix if op.f == "read" and op.returned is not None and op is not impossible]
     for other in reads:

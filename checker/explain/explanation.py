@@ -1,17 +1,17 @@
-"""Explains an invalid verdict: finds the first event that cannot be linearized and the operations that prove it.
+"""Explains why a history is not linearizable: finds the first operation that fails, and the operations that prove it.
 
-The work is done in these steps:
+The steps are:
 
-1. `classify_worst_violation.py` finds the worst violation in each invalid object.
-2. `first_failure.py` finds the first impossible event. For large registers, `locate_register_violation.py` does that.
-3. `find_observable_states.py` finds the states that the impossible operation could have observed.
-4. `register_violations.py`, `list_violations.py`, `data_type_violations.py` and `update_result_violations.py` look for
-   a reason that needs no search.
-5. `minimal_counterexample.py` finds a minimal core, and `user_model_counterexample.py` does so for user-defined models.
-6. `violation_message.py` puts the result into words.
+1. Find the most severe violation on each invalid key (`classify_worst_violation.py`).
+2. Find the first operation that cannot be linearized (`first_failure.py`, or `locate_register_violation.py` for long
+   register histories).
+3. Find the values that this operation could legally have seen (`find_observable_states.py`).
+4. Look for a simple reason, such as "the value was already overwritten" (the `*_violations.py` modules).
+5. Shrink the history to a minimal counterexample (`minimal_counterexample.py`, `user_model_counterexample.py`).
+6. Put the result into words (`violation_message.py`).
 
-An explanation may cost a few times as much as the check did. If it raises an exception, the verdict stays invalid and
-gets a warning.
+These steps may take several times as long as the check itself. If one of them raises an exception, the verdict is still
+"invalid", and a warning is added.
 """
 
 from __future__ import annotations
@@ -154,7 +154,10 @@ def _explain_worst_object(
     violations: Mapping[Hashable, WorstViolation],
     meter: BudgetMeter,
 ) -> None:
-    """Among the objects with the most severe violation, explains the one that failed first."""
+    """Picks the key with the most severe violation, and writes its explanation into `verdict`.
+
+    If several keys are equally bad, the one whose violation came first is picked.
+    """
     ranks = {key: rules.severity(violation.rule or rules.STALE) for key, violation in violations.items()}
     worst_rank = min(ranks.values())
     worst_keys = [key for key, rank in ranks.items() if rank == worst_rank]
@@ -165,8 +168,8 @@ def _explain_worst_object(
 
     ops_by_key = {other_key: invalid_object.operations for other_key, invalid_object in invalid.items()}
     if violations[key].operations is ops_by_key[key]:
-        # A large history is stored as arrays, and creating `Op` objects from them is slow. Those in
-        # `location.operations` may already have been created, so reuse them.
+        # Creating `Op` objects from a large history's arrays is slow. `location.operations` holds the same operations
+        # and may already be converted, so use it instead.
         ops_by_key[key] = location.operations
     verdict.rule = violations[key].rule or ""
     verdict.key = key
@@ -193,9 +196,9 @@ def _explain_worst_object(
 
 
 class _FailureLocation(NamedTuple):
-    """Identifies the first event of an object that cannot be linearized.
+    """Identifies the first operation on one key that cannot be linearized.
 
-    `encoded_failure` is set for a large register, which is analyzed as arrays. Otherwise `failure` is set.
+    The details are in `encoded_failure` if the history was analyzed as NumPy arrays, and otherwise in `failure`.
     """
 
     key: Hashable
@@ -227,7 +230,7 @@ def _locate_failure(model: Model, key: Hashable, violation: WorstViolation, mete
 
 
 def _should_use_arrays(model: Model, operations: Sequence[Op]) -> bool:
-    """Returns whether to analyze the object with NumPy and numba, whose startup cost only pays for a large register."""
+    """Checks whether this is a register history that is long enough to be worth numba's startup time."""
     return len(operations) >= choose_linearizability_algorithm.MIN_OPS_FOR_COMPILED_SEARCH and isinstance(
         model, Register
     )
@@ -236,9 +239,7 @@ def _should_use_arrays(model: Model, operations: Sequence[Op]) -> bool:
 def _explain_from_window(
     verdict: Verdict, model: Model, key: Hashable, failure: EncodedFailure, ops_by_key: _OpsByKey, meter: BudgetMeter
 ) -> None:
-    """Explains the violation in a large register using only the operations near the first one that cannot be
-    linearized.
-    """
+    """Explains a violation in a long register history, using only the operations near the violation."""
     from . import (
         locate_register_violation,  # The import is late because this module imports numba, which takes a second.
     )
@@ -266,7 +267,7 @@ def _explain_from_window(
 def _explain_from_all_operations(
     verdict: Verdict, model: Model, failure: FirstFailure, ops_by_key: _OpsByKey, meter: BudgetMeter
 ) -> None:
-    """Explains a violation by analyzing all operations on the object. This works for any model."""
+    """Explains a violation by analyzing the whole history of its key. This works for any model."""
     all_ops = ops_by_key[failure.key]
     if isinstance(failure.outcome_before, Valid):
         with contextlib.suppress(OutOfBudgetError):
@@ -371,9 +372,10 @@ def _store_analysis_in_verdict(
 def _refine_diagnosis(model: Model, impossible: Op, diagnosis: Diagnosis, object_rule: str) -> Diagnosis:
     """Corrects the kind of violation in a diagnosis, using what happened later in the history.
 
-    The diagnosis only covers the history up to the first impossible response, where a lost update still looks like a
-    stale read. `object_rule` is the most severe kind of violation in the object's full history. If that is a lost
-    update, the diagnosis becomes one. If it is a stale read, it only replaces the unspecific kinds in `_VAGUE_RULES`.
+    A diagnosis looks only at the history up to the first wrong response. At that point, a lost update still looks like
+    a stale read. Only later reads show that the update never reappears.
+
+    `object_rule` is the most severe kind of violation in the key's whole history.
     """
     if object_rule == rules.LOST:
         reason = diagnosis.reason
@@ -382,6 +384,7 @@ def _refine_diagnosis(model: Model, impossible: Op, diagnosis: Diagnosis, object
         elif reason and not isinstance(model, ElementContainer):
             reason += ", and no later read returned anything newer"
         return diagnosis._replace(rule=rules.LOST, reason=reason)
+    # If stale reads are the key's only problem, report "stale read" in place of a vague kind such as "wrong sum".
     is_stale_read = object_rule == rules.STALE and impossible.type == OK and model.readonly(impossible)
     if is_stale_read and diagnosis.rule in _VAGUE_RULES:
         return diagnosis._replace(rule=rules.STALE)
@@ -439,14 +442,15 @@ def _format_state(model: Model, state: State) -> str:
 
 
 def _format_core_rows(core: MinimalCore, recorded: Sequence[Op]) -> list[dict[str, Any]]:
-    """Returns the operations of the minimal counterexample as they were recorded, for the verdict.
+    """Converts the operations of the minimal counterexample to dictionaries for the verdict.
 
-    Minimization may have simplified an operation. The field `taken_as` says how:
+    Each dictionary shows an operation as it was recorded. An extra field, `taken_as`, says which part of the operation
+    matters for the violation:
 
-    - "ok" or "fail": The operation is used as it was recorded.
-    - "info": Its response is not needed.
-    - "write": It is a cas of which only the new value is needed.
-    - "part": It is a read of a list, and only the elements that the core appends are needed.
+    - "ok" or "fail": The whole operation matters.
+    - "info": Only the request matters, and the response does not.
+    - "write": The operation is a cas, but only the value that it wrote matters.
+    - "part": The operation read a list, but only the elements appended within the counterexample matter.
     """
     originals = find_original_operations(core.operations, recorded)
     rows = []

@@ -74,9 +74,10 @@ def find_possible_states(model: Model, failure: FirstFailure, meter: BudgetMeter
 
 
 def merge_possible_states(definite_states: Iterable[State], indeterminate: Iterable[State]) -> PossibleStates:
-    """Merges two sets of states into a sorted `PossibleStates` that is marked as complete.
+    """Builds a `PossibleStates` from the full list of states that an operation could have seen, given in two parts.
 
-    `indeterminate` holds the states that only indeterminate updates produce.
+    `indeterminate` holds the states that only timed-out updates can have produced, and `definite_states` holds the
+    rest. Each part is sorted, and `definite_states` comes first.
     """
     last_states = sorted(indeterminate, key=_state_sort_key)
     states = sorted(definite_states, key=_state_sort_key) + last_states
@@ -84,10 +85,10 @@ def merge_possible_states(definite_states: Iterable[State], indeterminate: Itera
 
 
 def _candidates_from_lifetimes(lifetimes: ValueLifetimes, invoked: int) -> list[State]:
-    """Returns a superset of the states that are possible from the position `invoked` on, the most recent first.
+    """Returns the values that the register may still hold at or after the event `invoked`, most recent first.
 
-    A value is excluded if some update was invoked after all producers of the value had returned, and itself returned
-    before `invoked`. That update overwrote the value, and nothing can have restored it.
+    This is a quick filter that may keep too many values. It only removes those that were certainly overwritten. For
+    example, it removes 1 if write(1) finished, and then write(2) started and finished, all before `invoked`.
     """
     updates = [(op, state) for state, lifetime in lifetimes.by_state.items() for op in lifetime.producers]
     last_return: dict[State, float] = {lifetimes.model.init: BEFORE_ALL}
@@ -103,10 +104,9 @@ def _candidates_from_lifetimes(lifetimes: ValueLifetimes, invoked: int) -> list[
 
 
 def _candidates_from_sweep(model: Model, failure: FirstFailure, meter: BudgetMeter) -> tuple[list[State], bool]:
-    """Runs a search to collect the states that can occur during the non-linearizable operation.
+    """Runs a breadth-first search to collect the states that can occur while the non-linearizable operation runs.
 
-    Returns the states, and whether the list is complete. The search normally skips the states of writes that nobody
-    reads. That optimization is turned off here.
+    Returns the states, and whether the list is complete.
     """
     operations = []
     for op in failure.prefix:
@@ -115,6 +115,7 @@ def _candidates_from_sweep(model: Model, failure: FirstFailure, meter: BudgetMet
         else:
             operations.append(op)
     problem = Problem(_ProbeModel(model), operations)
+    # To save time, the search normally skips values that nobody reads. Turn that off, because all values are wanted.
     reductions = breadth_first_search.Reductions(hidden_writes=False)
     invoked = failure.impossible.invoked
     try:
@@ -154,7 +155,7 @@ def _filter_possible_states(
 
 
 class _ProbeModel(Model):
-    """Extends a model with probes: read-only operations that are legal only in the state given as their value."""
+    """Wraps a model and adds one artificial operation, a probe, which asserts that the state equals a given value."""
 
     def __init__(self, model: Model) -> None:
         self.model = model

@@ -1,11 +1,10 @@
-"""Finds the first event of a history after which no linearization exists, by checking prefixes of the history.
+"""Finds the first event that makes a history non-linearizable, by checking prefixes of the history.
 
-When a checking algorithm rejects a history, it blames some operations, which are called its evidence. These need not
-include the first bad event: an algorithm may look ahead, or notice a contradiction late. So the evidence only suggests
-which prefixes to check first. Usually two checks are enough.
+A checking algorithm that rejects a history also reports some conflicting operations, called the evidence. The evidence
+may belong to a later violation than the first. So this module uses it only as a hint for which prefix to try first.
 
-Throughout this package, a position is the number of an event in the history, as in `Op.invoked` and `Op.returned`. The
-"impossible" operation is the first one whose return cannot be linearized.
+Throughout this package, a "position" is the number of an event in the history. The "impossible" operation is the first
+one whose return cannot be linearized.
 """
 
 from __future__ import annotations
@@ -56,9 +55,8 @@ class FirstFailure(NamedTuple):
 def truncate_history_at(model: Model, operations: Sequence[Op], end_position: int) -> list[Op]:
     """Returns the operations as they were known just after the event at position `end_position`.
 
-    Updates that were still in flight become indeterminate, and reads that were in flight are dropped. A dequeue that
-    later finds nothing does not count as a read here, because it could still take an element while it is in flight.
-    Operations in flight that fail later are dropped too.
+    An update that was still running at that point gets an unknown outcome, as if it had timed out. A read that was
+    still running is dropped. So is a running operation that is known to fail later.
     """
     prefix = []
     for op in operations:
@@ -68,6 +66,8 @@ def truncate_history_at(model: Model, operations: Sequence[Op], end_position: in
             prefix.append(op)
         elif op.type != FAIL:
             pending = make_op_indeterminate(op)
+            # Decide whether this is a read without looking at its later response. For example, a running dequeue counts
+            # as an update, even if it later finds the queue empty.
             if not model.readonly(pending):
                 prefix.append(pending)
     return prefix
@@ -116,19 +116,18 @@ def bisect_first_non_linearizable_return(
 ) -> int:
     """Finds the first completion that makes the history non-linearizable, by bisecting over prefixes.
 
-    `returns` has the sorted positions of all completions, and the result is an index into it.
-
-    `evidence_end` is a hint: the position of the last completion among the operations that the checking algorithm
-    blamed, or -1 if that is not known. `refute_prefix(end)` checks the history up to the position `end`. It returns
-    such a hint if that prefix is invalid, and None otherwise.
-
-    The hint is usually right, so the search starts with the prefixes that end at and just before that event. If that
-    does not settle it, the search bisects.
+    Args:
+        returns: The sorted event numbers of all completions. The result is an index into this list.
+        evidence_end: A guess at the event number of the violation, or -1 if there is no guess.
+        refute_prefix: Checks the history up to a given event number. Returns None if it finds no violation, and
+        otherwise a new value for `evidence_end`.
     """
     low, high = 0, len(returns) - 1
     steps_back = 0
     while low < high:
         middle = -1
+        # The guessed position of the violation is usually right. So test the prefixes that end at it and just before it
+        # first, and bisect only if the guess was wrong.
         if evidence_end >= 0:
             middle = bisect_left(returns, evidence_end)
         if middle == high and steps_back < _MAX_STEPS_BACK:
@@ -163,8 +162,8 @@ def _build_failure(
     prefix = truncate_history_at(model, relevant, end)
     in_prefix = {op.invoked for op in prefix}
     if not all(op.invoked in in_prefix and (op.returned or 0) <= end for op in evidence):
-        # `evidence` holds the operations that the checking algorithm blamed. Some of them are missing from the history
-        # up to `end`, or return only later. So they may describe a later violation than this one, and are discarded.
+        # Some of the operations reported as proof have not completed by the time of the first violation. The proof may
+        # therefore describe a later violation, so discard all of it.
         evidence = ()
     return FirstFailure(key, relevant, impossible, prefix, tuple(evidence), outcome_before)
 

@@ -90,13 +90,14 @@ def _describe_rechecked_objects(invalid: _OpsByKey, sample_size: int) -> str:
 def _make_model_with_unknown_initial_value(
     model: Versioned | ResultCheckingModel, failure: FirstFailure
 ) -> Model | None:
-    """Returns a variant of the model that accepts any initial value, to test whether a wrong one caused the violation.
+    """Returns a variant of the model that accepts any initial value, or None if there is no suitable variant.
 
-    Returns None if there is no such variant. It also returns None if the violation is an update that the store refused,
-    such as a cas that returned false: the variant would not check whether that refusal was justified.
+    If the history is valid under this variant, the user may simply have given the wrong initial value.
     """
     if isinstance(model, Versioned):
         return model.with_unknown_start()
+    # The variant does not check whether the store was right to refuse an update, such as a cas that returned false. So
+    # the variant cannot tell whether another initial value would explain a refusal.
     if not isinstance(model.model, Counter | Register) or model.is_refusal(failure.impossible):
         return None
     if any(op.f == "append" for op in failure.prefix):

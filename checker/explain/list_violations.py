@@ -1,6 +1,6 @@
-"""Explains an impossible read of a list in terms of lost, repeated, reordered or unexpected elements.
+"""Explains a non-linearizable read of a list in terms of lost, repeated, reordered or unexpected elements.
 
-The arguments assume that each element is appended only once. If elements repeat, there may be no diagnosis.
+The reasoning assumes that each element is appended only once. If elements repeat, no explanation may be found.
 """
 
 from __future__ import annotations
@@ -77,7 +77,10 @@ def _find_first_append(appends: _Appends, element: Hashable) -> Op | None:
 def _diagnose_unexpected_element(
     elements: _Elements, initial: _Elements, impossible: Op, appends: _Appends
 ) -> Diagnosis | None:
-    """Looks for an element that occurs more often than it can have been appended by the time the read returned."""
+    """Looks for an element that should not be in the list that a read returned.
+
+    The element may occur more often than it was appended. Or its append may have failed, or begun after the read ended.
+    """
     end = impossible.returned or 0
     for element, occurrences in Counter(elements).items():
         not_failed = [op for op in appends.get(element, []) if op.type != FAIL]
@@ -179,8 +182,7 @@ def diagnose_missing_elements(
 
 def _diagnose_wrong_order(elements: _Elements, impossible: Op, appends: _Appends) -> Diagnosis | None:
     """Looks for two elements whose order in the list contradicts the real-time order of their appends."""
-    # The loop walks the list from the front. Of the appends of all elements so far, `latest` is the one that began
-    # last.
+    # Among the appends of the elements visited so far, the one that began last.
     latest: Op | None = None
     for element in elements:
         append = _find_first_append(appends, element)

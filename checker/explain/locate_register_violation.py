@@ -1,14 +1,11 @@
 """Finds the first violation in a register with many operations, using NumPy arrays and numba for speed.
 
-If the Gibbons-Korach algorithm (`fast/unique_value_registers.py`) applies, prefixes of the history are bisected as in
-`first_failure.py`, which costs a few checks. Otherwise, the general search (the frontier sweep) processes the events in
-order until it reaches one that cannot be linearized.
+If each value is written only once, the fast Gibbons-Korach algorithm (`fast/unique_value_registers.py`) can check any
+prefix of the history. The violation is then found by bisection. Otherwise, a breadth-first search processes the events
+in order until one cannot be linearized.
 
-To find the states that the failing operation could have observed, the search is paused at that operation's invocation
-and each candidate state is tried from there. So a candidate costs only a few events.
-
-The reason itself comes from the same code as for small registers. That code gets only a window: the last operations
-before the failure and, for each state that they involve, the most recent updates that produced it.
+The module then extracts the operations near the violation, called the window. The window is small enough to be
+explained by the same code as a short history.
 """
 
 from __future__ import annotations
@@ -57,7 +54,7 @@ _MAX_WITNESS_NODES = 1 << 20
 
 
 class EncodedObject:
-    """The operations on one object as arrays. Operations and states are identified by their indices."""
+    """Holds the history of one register as NumPy arrays, in which integers stand for operations and values."""
 
     def __init__(self, model: Model, encoded: ProblemArrays, load_rows: Callable[[Int64Array], Iterable[Op]]) -> None:
         self.model = model
@@ -87,10 +84,9 @@ class EncodedObject:
         return encoded.select(np.flatnonzero((encoded.kinds[:count] != OpKind.READER) | (returned != NEVER)), returned)
 
     def decode_state(self, state_index: int) -> State:
-        """Returns the model's state for a number that stands for it in the arrays.
+        """Converts the integer code of a register value back to the value itself.
 
-        There is no lookup table, so this finds an operation that writes or reads that state, and takes the state from
-        there.
+        There is no lookup table, so the value is taken from an operation that writes or reads it.
         """
         if state_index == self.encoded.initial_state:
             return self.model.init
@@ -122,11 +118,7 @@ class EncodedFailure(NamedTuple):
 
     @property
     def prefix_length(self) -> int:
-        """The number of operations in `order`, the linearization of the history before the violation.
-
-        That part of the history is linearizable, but the search for its linearization has a size limit and may give up.
-        The result is then 0.
-        """
+        """The number of operations that were linearized before the violation, or 0 if no such order was found."""
         if self.order is None:
             return 0
         return len(self.order)
@@ -185,7 +177,7 @@ def _locate_with_zones(register: EncodedObject, evidence: Sequence[Op]) -> Encod
 def _decide_with_zones(prefix: ProblemArrays, *, witness: bool = False) -> OrderFound | Refuted | None:
     """Checks a prefix with the Gibbons-Korach zone algorithm. Returns None if that algorithm does not apply.
 
-    Indices in the result refer to the whole object.
+    The operation indices in the result refer to the register's whole history, not to the prefix.
     """
     resolved = resolve_info_ops.resolve_indeterminate_operations(prefix)
     if isinstance(resolved, Refuted):
@@ -203,16 +195,17 @@ def _decide_with_zones(prefix: ProblemArrays, *, witness: bool = False) -> Order
 def _locate_with_sweep(register: EncodedObject, evidence: Sequence[Op], meter: BudgetMeter) -> EncodedFailure | None:
     """Finds the first non-linearizable operation with a search that processes the events in order.
 
-    The search also records which states that operation could have seen. To do so, it must know the operation in advance
-    and pause there. So it starts with a guess, and is repeated if a different operation fails.
+    The result also lists the values that this operation could legally have seen. To collect them, the search has to
+    pause at the operation's invocation, before it is known which operation will fail. So the search pauses at a guessed
+    operation, and runs again if the guess was wrong.
     """
     encoded = register.encoded
     suspect = None
     if len(evidence) == 1 and evidence[0].returned is not None:
         suspect = next(iter(np.flatnonzero(encoded.invoked == evidence[0].invoked).tolist()), None)
     for _ in range(_MAX_SWEEPS):
-        # Turn off `merging`, an optimization that treats all values that no later operation expects as one. It looks
-        # ahead at later events, so it could hide the first violation.
+        # Turn off the `merging` optimization, which lumps together all values that are never read again. It relies on
+        # later events, so it could hide the first violation.
         sweep = CompiledSweep(encoded, None, meter, _MAX_SWEEP_WIDTH, reductions=Reductions(merging=False))
         possible = None
         if suspect is not None:
@@ -230,7 +223,7 @@ def _locate_with_sweep(register: EncodedObject, evidence: Sequence[Op], meter: B
 
 
 def _linearize_before_failure(register: EncodedObject, impossible_index: int, meter: BudgetMeter) -> Int64Array | None:
-    """Searches for a linearization of the history before the impossible event."""
+    """Returns a linearization of the history up to just before the first violation, or None if none is found."""
     end = int(register.encoded.returned[impossible_index])
     resolved = resolve_info_ops.resolve_indeterminate_operations(register.prefix_at(end - 1))
     assert not isinstance(resolved, Refuted)
@@ -260,8 +253,9 @@ def _find_observable_states(
     np.maximum.at(last_producer_return, states, returned)
     last_producer_return[encoded.initial_state] = max(BEFORE_ALL, last_producer_return[encoded.initial_state])
 
-    # Rule out values that were certainly overwritten. That is so if some update began after every write of the value
-    # had returned, and itself returned before this operation began. `horizon` is the latest start of such an update.
+    # Rule out values that were certainly overwritten before the operation `op_index` began. Of the updates that had
+    # finished by then, take the one that started last, and call its start `horizon`. This update overwrote every value
+    # whose writes had all finished before `horizon`.
     horizon = int(encoded.invoked[updates][returned < encoded.invoked[op_index]].max(initial=BEFORE_ALL))
     candidates = np.flatnonzero(last_producer_return >= horizon)
     candidates = candidates[np.argsort(-last_producer_return[candidates], kind="stable")]
@@ -281,7 +275,10 @@ def _find_observable_states(
 
 
 def extract_operations_around_failure(failure: EncodedFailure, key: Hashable) -> FirstFailure:
-    """Converts the failure to a `FirstFailure` that holds only the recent operations and the older ones they need."""
+    """Extracts the operations near a violation from a long register history, and returns them as a `FirstFailure`.
+
+    A few older operations are included too, such as the writes of values that were read near the violation.
+    """
     register = failure.register
     encoded = register.encoded
     impossible = failure.impossible
@@ -294,7 +291,8 @@ def extract_operations_around_failure(failure: EncodedFailure, key: Hashable) ->
     is_old = encoded.returned <= start
     recent = np.flatnonzero(is_in_prefix & ~is_old)
 
-    # Recent operations may depend on old writes, so keep the latest old writes of each value that they use.
+    # An operation near the violation may use a value that was written long before. So for each value that these
+    # operations read or write, also keep its last few earlier writes.
     states = np.union1d(encoded.requires[recent], encoded.produces[recent])
     producers = np.flatnonzero(is_in_prefix & is_old & np.isin(encoded.produces, states[states != NONE]))
     producers = producers[np.argsort(-encoded.returned[producers])]
@@ -304,10 +302,9 @@ def extract_operations_around_failure(failure: EncodedFailure, key: Hashable) ->
         old_ops += producers[latest].tolist()
         producers = np.delete(producers, latest)
 
-    # Old reads matter in two cases, so also keep the first old operation that observed each of these values:
-    # - The value that the non-linearizable operation observed.
-    # - The value of a recent update with an unknown outcome. If that value was already seen, the update took effect
-    #   back then, and cannot be used to explain a later read.
+    # Also keep the first read of certain values, even if that read was long before the violation. One such value is the
+    # one that the non-linearizable operation saw. The others are the values of updates with an unknown outcome. An
+    # early read of such a value proves that the update already took effect, so it cannot take effect again later.
     indeterminate = recent[encoded.returned[recent] > end]
     states = np.append(encoded.produces[indeterminate], encoded.requires[failure.impossible_index])
     observers = np.flatnonzero(is_old & np.isin(encoded.requires, states[states != NONE]))
@@ -342,10 +339,10 @@ def find_possible_states_at_failure(
 
 
 def find_late_or_failed_writes_of_read_value(failure: EncodedFailure, all_ops: Sequence[Op]) -> list[Op]:
-    """Returns the writes that could have supplied the impossible value, but failed or started too late.
+    """Returns the writes of the value that the non-linearizable operation saw, if they all failed or began too late.
 
-    The impossible value is the one that the non-linearizable operation observed. The list is empty if that value is the
-    initial one, or if some write of it started in time.
+    The list is empty if the value has a legitimate source: it is the initial value, or a write of it began in time and
+    did not fail.
     """
     register = failure.register
     encoded = register.encoded

@@ -1,19 +1,19 @@
 """Finds a minimal counterexample, called a core: a small set of operations that is not linearizable by itself.
 
-A history is shrunk only by steps that keep every valid history valid. So if the result is invalid, it proves that the
-original is invalid. The steps are:
+The history is simplified step by step, for as long as it stays invalid. No step can turn a valid history into an
+invalid one, so the result proves that the original is invalid. The possible steps are:
 
 1. Drop a read.
-2. Treat a completed update as indeterminate.
-3. Drop an indeterminate update whose effect no operation can observe.
-4. Treat a cas as a write of its new value.
-5. Replace everything that ended before some position with an unknown state at that position.
+2. Treat a completed update as if it had timed out.
+3. Drop a timed-out update whose value no operation saw.
+4. Treat a cas as a plain write of its new value.
+5. Cut off the start of the history, and allow any state at the cut.
 
-An update is never simply deleted. A read without its source is impossible for a trivial reason, and the core would
-blame the wrong operation.
+No step drops a write whose value was read. Otherwise the read would appear to return a value that nobody wrote, which
+is a violation that did not happen.
 
-A core is 1-minimal: one more application of the steps 1 to 3 would make it valid or undecided. Each core is
-cross-checked by the search in `brute_force_search.py`, which shares no code with the checker's algorithms.
+The result is minimal in the sense that none of the steps 1 to 3 leaves it provably invalid. It is double-checked by
+`brute_force_search.py`, which shares no code with the other algorithms.
 """
 
 from __future__ import annotations
@@ -71,10 +71,10 @@ def copy_model_with_initial_state(model: Model, state: State) -> Model:
 
 
 def list_initial_states_to_try(model: Model, operations: Sequence[Op]) -> list[State]:
-    """Returns enough initial states to decide whether the operations are linearizable from any state at all.
+    """Returns the initial states to test when the real initial state is unknown.
 
-    These are the states that some operation expects, such as the result of a read. All other states behave alike, so
-    one dummy state stands for them.
+    These are the states that some operation expects, such as the result of a read, plus one dummy state. The dummy
+    stands for all other states, because the operations cannot tell them apart.
     """
     effects = (model.effect(op) for op in operations)
     required = (effect.requires for effect in effects if effect is not None and effect.requires is not NOTHING)
@@ -86,15 +86,16 @@ def shrink_to_minimal_counterexample(
 ) -> MinimalCore | None:
     """Shrinks the operations in `candidates` to a minimal counterexample.
 
-    Returns None if the candidates alone do not show a violation. A candidate that was invoked after the violation is
-    treated as if it had timed out. A candidate that failed is not checked, but is added to the result, so that the user
-    sees that a value was read although its write had failed.
+    Returns None if the candidates alone do not show a violation.
     """
     candidate_positions = {op.invoked for op in candidates}
     inside = [op for op in failure.prefix if op.invoked in candidate_positions]
     inside_positions = {op.invoked for op in inside}
     outside = [op for op in candidates if op.invoked not in inside_positions]
+    # An operation that began after the violation had no response yet at that time, so treat it as timed out.
     later = [make_op_indeterminate(op) for op in outside if op.type != FAIL]
+    # Failed operations are left out of the check, but are shown in the result. For example, if a read returned the
+    # value of a failed write, the user needs to see that write.
     failed = [op for op in outside if op.type == FAIL]
     if isinstance(model, AppendList):
         self_contained = list_violations.remove_unrelated_elements_from_reads(model, inside, failure.prefix)
@@ -130,10 +131,10 @@ def add_source_writes_to_evidence(model: Model, failure: FirstFailure, evidence:
 def search_for_minimal_counterexample(
     model: Model, failure: FirstFailure, meter: BudgetMeter, is_read: _IsRead | None = None
 ) -> MinimalCore | None:
-    """Shrinks the history up to the violation to a minimal counterexample.
+    """Finds a minimal counterexample among the operations up to the first violation, or returns None.
 
-    Returns None if the budget is too small to prove even that whole history invalid. `is_read` selects the operations
-    that may be dropped, in place of `Model.readonly`.
+    None can mean that the time or step limit was too small. `is_read` overrides `Model.readonly` in deciding which
+    operations are reads, and may therefore be dropped.
     """
     recent = failure.prefix[-2 * _MAX_OPS_WITHOUT_WINDOW :]
     if all(model.effect(op) is not None for op in recent) and len(failure.prefix) > _MAX_OPS_WITHOUT_WINDOW:
@@ -141,8 +142,8 @@ def search_for_minimal_counterexample(
         if core is not None:
             return _verify_core_by_brute_force(model, core)
     if failure.window_start >= 0:
-        # `failure.prefix` holds only the recent part of a long history. The check below starts from the initial state,
-        # so it would need the older operations too.
+        # Give up, because the check below needs the history from its very start, and `failure.prefix` holds only the
+        # recent part.
         return None
     is_invalid = _make_invalidity_check(model, meter, from_any_state=False)
     if not is_invalid(failure.prefix):
@@ -162,7 +163,10 @@ def _verify_core_by_brute_force(model: Model, core: MinimalCore) -> MinimalCore 
 
 
 def has_linearization_by_brute_force(model: Model, operations: Sequence[Op]) -> bool:
-    """Cross-checks an "invalid" verdict. True means that the algorithm which gave that verdict has a bug."""
+    """Returns True if a brute-force search finds a linearization, and False if it finds none or gives up.
+
+    This is used to double-check an "invalid" verdict, so True reveals a bug in the checker.
+    """
     return len(operations) <= _MAX_BRUTE_FORCE_OPS and _has_order_within_budget(model, operations, model.init)
 
 
@@ -188,15 +192,13 @@ def _make_invalidity_check(model: Model, meter: BudgetMeter, *, from_any_state: 
 
 
 def _search_core_in_recent_operations(model: Model, failure: FirstFailure, meter: BudgetMeter) -> MinimalCore | None:
-    """Looks for a counterexample in just the last operations before the violation, which is faster than using all.
+    """Looks for a counterexample among only the last operations before the violation, which saves time.
 
-    These operations are called the window. The state at the start of the window is unknown, so a counterexample must be
-    invalid from every starting state. The model must define `effect` for each operation in the window.
+    The state before these operations is unknown, so they must be invalid from every possible starting state. That
+    proves the whole history invalid: if it had a linearization, the tail of that linearization would be valid from some
+    state.
 
-    This is sound for the following reason. Take any linearization, and let s be its state at the start of the window.
-    Its remainder is a linearization, starting from s, of the operations that were invoked later and some of the updates
-    that were in flight or indeterminate at that point. So if the window has no linearization from any state, the whole
-    history has none.
+    The search starts with a few operations, and doubles their number until it finds a counterexample.
     """
     is_invalid = _make_invalidity_check(model, meter, from_any_state=True)
     all_returns = (op.returned for op in failure.prefix if op.returned is not None)
@@ -213,10 +215,10 @@ def _search_core_in_recent_operations(model: Model, failure: FirstFailure, meter
 
 
 def _select_operations_after(model: Model, prefix: Sequence[Op], start: int) -> list[Op]:
-    """Returns the operations that may take effect after the position `start`.
+    """Cuts off the history before the event number `start`, and returns the remaining operations.
 
-    An operation that is in flight at `start` may also have taken effect already. Such an update therefore becomes
-    indeterminate, and such a read is dropped.
+    An operation that is running at `start` may take effect before or after the cut. If it is an update, it is kept with
+    an unknown outcome, which allows both. If it is a read, it is dropped.
     """
     window = []
     for op in prefix:
@@ -264,9 +266,10 @@ def _shrink_invalid_operations(
 
 
 def _weaken_chunk(is_read: _IsRead, operations: Sequence[Op], start: int, stop: int, impossible: Op) -> list[Op]:
-    """Simplifies `operations[start:stop]`: drops its reads, and marks its updates as indeterminate.
+    """Returns a simpler copy of the history, for one attempt at shrinking a counterexample.
 
-    The non-linearizable operation, `impossible`, is left unchanged.
+    Within `operations[start:stop]`, reads are dropped and updates are treated as timed out. The operation `impossible`,
+    which shows the violation, is never changed.
     """
     weakened = []
     for index, op in enumerate(operations):

@@ -10,13 +10,15 @@ FORCED = "forced"
 
 
 def build_counterexample_graph(core: Sequence[Mapping[str, Any]]) -> Any:
-    """Returns the core as a `networkx.MultiDiGraph`. Raises ImportError if networkx is not installed.
+    """Returns the operations of a minimal counterexample (`core`) as a `networkx.MultiDiGraph`.
 
-    Each node is the index of an operation in the core, and has that operation's fields as attributes. Each edge has a
-    `kind` attribute:
+    Node i stands for `core[i]`, and has that operation's fields as attributes. An edge from A to B has one of two
+    values in its `kind` attribute:
 
-    - "real time": the source returned before the target was invoked. Transitively implied edges are omitted.
-    - "forced": the source is the only operation in the core that produced the value that the target observed.
+    - "real time": A returned before B was invoked. Edges that follow by transitivity are omitted.
+    - "forced": B saw a value that no operation in the counterexample but A wrote.
+
+    Raises `ImportError` if networkx is not installed.
     """
     import networkx as nx  # The import is late because importing networkx takes longer than most checks do.
 

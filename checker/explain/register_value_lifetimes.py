@@ -50,7 +50,7 @@ class ValueLifetimes(NamedTuple):
     is_assignment_form: bool  # True if `Model.effect` describes every operation.
 
     def lifetime_of(self, state: State) -> ValueLifetime:
-        """Returns the lifetime of a value, which is empty if no operation involves the value."""
+        """Returns the operations that wrote or observed a value. Both lists are empty if there are none."""
         return self.by_state.get(state) or ValueLifetime([], [])
 
     def is_replacement(self, op: Op) -> bool:
@@ -76,7 +76,10 @@ class ValueLifetimes(NamedTuple):
 
 
 def collect_value_lifetimes(model: Model, operations: Iterable[Op]) -> ValueLifetimes:
-    """Collects the lifetime of each value. The operations must be in order of invocation."""
+    """Collects, for each value of a register, the operations that wrote or observed it.
+
+    `operations` must be in order of invocation.
+    """
     by_state: dict[State, ValueLifetime] = {}
     effects: dict[int, Effect] = {}
     is_assignment_form = True
@@ -121,16 +124,16 @@ class ValueBlock(msgspec.Struct):
 
 
 def group_writes_with_their_reads(lifetimes: ValueLifetimes) -> list[ValueBlock] | None:
-    """Splits the operations of a linearizable register history into groups that stay together in any linearization.
+    """Groups each write to a register with the reads and cas operations that depend on it.
 
-    Each group is a `ValueBlock`: a write, the cas operations that build on it, and the reads of their values. An
-    example is write(1), read 1, cas(1, 2), read 2. The initial value starts a group too.
+    For example, write(1), read 1, cas(1, 2), read 2 form one group. The initial value starts a group too. Each group
+    stays together in any linearization. The history must be linearizable.
 
-    This works only if it is clear where each observed value came from. So the result is None unless each such value has
-    exactly one source: one update, or the initial value. It is also None if two cas operations replaced the same value,
-    or if `Model.effect` does not describe every operation.
+    Returns None in these cases:
 
-    An indeterminate update is left out if no operation depends on its value, because it may never have taken effect.
+    - An observed value does not have exactly one source, which is an update or the initial value.
+    - Two cas operations replaced the same value.
+    - `Model.effect` does not describe every operation.
     """
     if not lifetimes.is_assignment_form:
         return None
@@ -148,24 +151,24 @@ def group_writes_with_their_reads(lifetimes: ValueLifetimes) -> list[ValueBlock]
             if old_state is NOTHING:
                 roots.append((state, op))
             elif replaced_by.setdefault(old_state, op) is not op:
-                # Two cas operations expected the same old value. The chain of values would fork, so it cannot form a
-                # `ValueBlock`.
+                # Two cas operations replaced the same value, so the values that follow this write do not form a single
+                # sequence.
                 return None
     return [_build_block(lifetimes, replaced_by, state, write) for state, write in roots]
 
 
 def _build_block(lifetimes: ValueLifetimes, replaced_by: dict[State, Op], state: State, write: Op | None) -> ValueBlock:
-    """Builds the `ValueBlock` that starts with `write`, or with the initial value if `write` is None.
+    """Collects a write and the reads and cas operations that depend on it into a `ValueBlock`.
 
-    The block holds the write, each cas that replaces the block's previous value, and the reads of these values. The
-    loop terminates because the caller has checked that no value is written twice.
+    For example, it follows write(1), read 1, cas(1, 2), read 2 until no cas replaces the current value. If `write` is
+    None, it starts from the initial value. The caller has checked that no value is written twice, so this cannot loop.
     """
     block = ValueBlock(NEVER, BEFORE_ALL, [])
     if write is None:
         block.first_return = BEFORE_ALL
     producer = write
-    # The block's values, in the order in which cas operations replaced them. Each is paired with the earliest position
-    # in the history at which a write or a read of it returned.
+    # The successive values of the register, such as 1 and 2 for write(1), cas(1, 2). Each value is paired with the
+    # event number at which a write or read of it first returned.
     chain: list[tuple[State, int]] = []
     while True:
         members = [op for op in lifetimes.lifetime_of(state).observers if not lifetimes.is_replacement(op)]
@@ -195,28 +198,21 @@ def _build_block(lifetimes: ValueLifetimes, replaced_by: dict[State, Op], state:
 def find_legal_read_values(
     lifetimes: ValueLifetimes, blocks: Sequence[ValueBlock], invoke_position: int
 ) -> tuple[list[State], list[State]]:
-    """Answers the question: which values could a read have returned, given the other operations?
+    """Returns the values that an extra read could return without making the register's history invalid.
 
-    The read is assumed to start at `invoke_position`, and to finish after all other events.
+    The read starts at the event `invoke_position`, and finishes after all other events. The history must be
+    linearizable without the read. `blocks` groups each write with the reads and cas operations that depend on it.
 
-    There are two lists. The first has values that belong to `blocks` (see `ValueBlock`). The second has values that
-    only indeterminate updates produce, and that no operation has observed.
-
-    First list: adding the read to a block moves the block's last invocation to `invoke_position` or later. The other
-    operations are linearizable without the read. So by the theorem in `fast/unique_value_registers.py`, the only
-    possible new conflict is with a block that must both precede and follow the extended block. Within its block, the
-    read must also be invoked before any operation on a later value of the chain has returned.
-
-    Second list: an unobserved write can always be linearized just before the read, because the first return in its
-    block is that of the read, which comes after every invocation. An unobserved cas extends the block whose last value
-    it requires.
+    The result is two lists. The second holds the values that only timed-out updates wrote, and that nobody has read.
+    The first holds all other possible values.
     """
     unobserved = _group_unobserved_updates(lifetimes)
-    # Collects the values that only updates with an unknown outcome wrote, and that nobody has read. Each maps to the
-    # position of the last invocation in its `ValueBlock`, or to BEFORE_ALL if that position does not matter.
+    # If a write timed out and nobody has read its value, it can take effect just before the read. So its value is
+    # always possible, which is marked by BEFORE_ALL. Values of timed-out cas operations are added below.
     extra_values = {get_produced_state(lifetimes.effects[op.invoked]): BEFORE_ALL for op in unobserved.get(NOTHING, ())}
-    # A block is a write with the reads and cas operations that depend on it. If one of them returned before our read
-    # began, the whole block must be linearized before the read. `horizon` is the last invocation in all such blocks.
+    # Each block is a write with the reads and cas operations that depend on it. If any operation of a block finished
+    # before the new read began, that block must start before the read. `horizon` is the time of the last invocation in
+    # any of these blocks.
     horizon = max(
         (block.last_invocation for block in blocks if block.first_return < invoke_position), default=BEFORE_ALL
     )
@@ -224,9 +220,11 @@ def find_legal_read_values(
 
     def can_extend(block: ValueBlock, last_invocation: int) -> bool:
         if block.first_return < horizon and block.last_invocation < horizon:
-            # Some other block must come after this one, and also before the read. That block overwrites this one's
-            # values, so the read cannot return them.
+            # Another write must take effect after all operations in `block`, but before the read. So the read cannot
+            # return any value from `block`.
             return False
+        # The read joins the group of operations (block) whose value it returns. This is legal unless some other group
+        # would then have to come both before and after that group; see `fast/unique_value_registers.py`.
         return not any(
             other.first_return < last_invocation and block.first_return < other.last_invocation
             for other in blocks
@@ -236,6 +234,7 @@ def find_legal_read_values(
     for block in blocks:
         last_invocation = max(block.last_invocation, invoke_position)
         if can_extend(block, last_invocation):
+            # Skip a value if a cas had certainly replaced it before the read began.
             values.update(
                 dict.fromkeys(state for state, later_return in block.links if later_return >= invoke_position)
             )
@@ -251,7 +250,10 @@ def find_legal_read_values(
 
 
 def _group_unobserved_updates(lifetimes: ValueLifetimes) -> dict[State, list[Op]]:
-    """Returns the indeterminate updates whose written value was never observed, grouped by their expected value."""
+    """Returns the timed-out updates whose value nobody has read, grouped by the value that they replace.
+
+    For example, cas(1, 2) is listed under 1. Plain writes replace any value, and are listed under NOTHING.
+    """
     required = lifetimes.required_states()
     updates: dict[State, list[Op]] = {}
     for state, lifetime in lifetimes.by_state.items():
@@ -264,13 +266,12 @@ def _group_unobserved_updates(lifetimes: ValueLifetimes) -> dict[State, list[Op]
 def _find_values_reachable_by_cas(
     lifetimes: ValueLifetimes, unobserved: dict[State, list[Op]], last_value: State, last_invocation: int
 ) -> dict[State, int]:
-    """Returns the values that timed-out cas operations could have turned `last_value` into.
+    """Returns the values that the timed-out cas operations in `unobserved` could have turned `last_value` into.
 
-    For example, with a cas from 1 to 2 and a cas from 2 to 3, the value 1 can become 2 or 3. Only the cas operations in
-    `unobserved` are used.
+    For example, with cas(1, 2) and cas(2, 3), the value 1 can become 2 or 3.
 
-    Each value maps to the earliest position in the history at which it can appear: the position by which every cas on
-    the way to it has been invoked, but at least `last_invocation`.
+    Each value maps to the earliest event number at which it can appear. In the example, 3 can appear once both cas
+    operations have been invoked. No value can appear before `last_invocation`.
     """
     earliest: dict[State, int] = {}
     stack = [(last_value, last_invocation)]

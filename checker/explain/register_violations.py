@@ -125,7 +125,7 @@ def would_have_written_state(failed_op: Op, state: State) -> bool:
 
 
 class _Overwrite(NamedTuple):
-    """Proof that a read or cas saw a stale value: the value `newer` had overwritten it before the operation began."""
+    """Proof that an operation saw a stale value, because the register had already changed to the value `newer`."""
 
     newer: State
     after_old: Op
@@ -136,10 +136,9 @@ class _Overwrite(NamedTuple):
 
 
 def _diagnose_overwritten_value(lifetimes: ValueLifetimes, impossible: Op, observed: State) -> Diagnosis | None:
-    """Explains a stale value: finds a newer value that had replaced it before the operation `impossible` began.
+    """Explains a stale read or cas by finding a newer value that the register held before the operation began.
 
-    If several newer values qualify, the one that takes the fewest operations to demonstrate is chosen, to keep the
-    explanation short. Among those, the most recent one wins.
+    If several newer values qualify, the one with the shortest explanation is chosen. Ties go to the most recent value.
     """
     overwrites = _find_overwrites(lifetimes, impossible, observed)
     if not overwrites:

@@ -1,4 +1,4 @@
-"""Describes operations together with their responses, for models in which updates return something."""
+"""Formats an operation and its response for a violation message, such as "add 1 returned 5"."""
 
 from __future__ import annotations
 
@@ -47,7 +47,10 @@ def _describe_request(model: Model, op: Op) -> str:
 
 
 def _describe_response(model: Model, op: Op) -> str | None:
-    """Returns a phrase such as "returned 5" or "failed", or None if the model needs no special wording."""
+    """Returns a phrase for the operation's response, such as "returned 5" or "failed".
+
+    Returns None if the caller should use the default wording from `text_formatting.py`.
+    """
     if isinstance(model, Versioned):
         return _describe_versioned_response(model, op)
     if isinstance(model, ResultCheckingModel) and model.checks_result(op):

@@ -57,8 +57,12 @@ _FIRST_GENERAL_RANK = 3
 def severity(rule: str) -> int:
     """Returns the severity rank of a kind of violation. Lower ranks are worse.
 
-    The worst is the loss of an acknowledged update. Next comes a value that never existed, or a duplicate. Then comes
-    any other specific contradiction. The unspecific kinds in `GENERAL` are last, and end with stale reads.
+    From worst to mildest, the order is:
+
+    1. An acknowledged update was lost.
+    2. A value appeared that should not exist, or appeared twice.
+    3. Any other violation that points to a specific cause.
+    4. A violation that any lost or late update could cause (`GENERAL`). Stale reads are the mildest of these.
     """
     if rule in _LOSSES:
         return 0

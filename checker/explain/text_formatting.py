@@ -115,7 +115,8 @@ def describe_process_and_key(op: Op) -> str:
     if op.key is not None:
         origin += f" of key {format_key(op)}"
     if op.line is not None and op.invoke_time is not None and op.invoke_index is None:
-        # The line number helps to find the event, because the file may record times in another unit or time zone.
+        # Add the line number so that the user can find the event. The printed time may not match the text in the file,
+        # which can use another unit or time zone.
         origin += f" (line {op.line})"
     return origin
 

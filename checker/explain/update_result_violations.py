@@ -48,8 +48,8 @@ def _diagnose_versioned_key(model: Versioned, impossible: Op, prefix: Sequence[O
     if impossible.f in READS or not any(map(model.is_exclusive, call.conditions)):
         return None
     if any(op.f in DELETES for op in prefix):
-        # The code below reports two successful writes with the same condition, such as "the key does not exist". But
-        # after a delete, such a condition can be true a second time, so both writes may be legal.
+        # Skip the check below, which reports two successful writes with the same condition, such as "the key does not
+        # exist". After a delete, such a condition can be true again, so both writes may be legal.
         return None
     for op in prefix:
         other = model.layout.parse_call(op)

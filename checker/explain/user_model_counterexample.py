@@ -1,13 +1,12 @@
-"""Finds a minimal counterexample for a user-defined model, which seldom declares what its operations read and write.
+"""Finds a minimal counterexample for a user-defined model.
 
-Without such declarations, `minimal_counterexample.py` can make an operation indeterminate, but never leave it out. The
-core would then be the whole history up to the violation. This module adds two steps:
+Such a model seldom declares which operations are reads, or what each operation writes. Without that knowledge,
+`minimal_counterexample.py` cannot drop any operation. This module adds two heuristics:
 
-1. It finds out which functions are reads, by trying them in the states that the history has passed through.
-2. It leaves out each indeterminate update that neither makes another response of the core possible, nor is mentioned in
-   the wrong response.
+1. It treats a function as a read if calling it changes none of a sample of states.
+2. It drops timed-out updates that appear unrelated to the violation.
 
-Both steps only choose what is shown. The remaining operations are always proved to be impossible together.
+A wrong guess only affects which operations are shown. The operations shown are still not linearizable together.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ _STEPS_PER_TRIAL = 2_000
 
 
 def search_for_core_of_user_model(model: Model, failure: FirstFailure, meter: BudgetMeter) -> MinimalCore | None:
-    """Shrinks the history up to the violation. Returns None if the budget is too small to prove it invalid."""
+    """Returns a minimal counterexample for a user-defined model, or None if none is found within the budget."""
     is_read = _infer_reads(model, failure)
     core = search_for_minimal_counterexample(model, failure, meter, is_read)
     if core is None or core.from_any_state:
@@ -38,7 +37,11 @@ def search_for_core_of_user_model(model: Model, failure: FirstFailure, meter: Bu
 
 
 def _infer_reads(model: Model, failure: FirstFailure) -> Callable[[Op], bool]:
-    """Returns a predicate that is true for declared reads, and for the functions that never changed a state."""
+    """Returns a predicate that guesses whether an operation is a read.
+
+    An operation counts as a read if `Model.readonly` says so. It also counts if operations of the same name, such as
+    "peek", left the state unchanged in every sample that was tried.
+    """
     states = _list_visited_states(model, failure)
     operations_by_function: dict[str, list[Op]] = {}
     for op in failure.prefix:
@@ -52,7 +55,7 @@ def _infer_reads(model: Model, failure: FirstFailure) -> Callable[[Op], bool]:
 
 
 def _list_visited_states(model: Model, failure: FirstFailure) -> list[State]:
-    """Returns the initial state, and the last states of a valid order of the operations before the violation."""
+    """Returns a sample of the model's states: the initial state, and states from shortly before the violation."""
     states = [model.init]
     if isinstance(failure.outcome_before, Valid):
         for op in failure.outcome_before.witness:
@@ -66,10 +69,10 @@ def _changes_any_state(model: Model, op: Op, states: Sequence[State]) -> bool:
 
 
 def _drop_unrelated_updates(model: Model, operations: Sequence[Op], impossible: Op, meter: BudgetMeter) -> list[Op]:
-    """Leaves out indeterminate updates, as long as each response of the core is still needed for the contradiction.
+    """Shrinks a counterexample by dropping timed-out updates that have nothing to do with the violation.
 
-    An indeterminate update may never have happened, so the rest stays impossible without it. But if it is the source of
-    a value that was read, that read would become impossible for a trivial reason.
+    A timed-out update may never have happened, so the counterexample stays invalid without it. But dropping it must not
+    create a different violation. For example, if a read returned 5, the timed-out write of 5 has to stay.
     """
     mentioned = set(_iter_scalars(impossible.result))
     candidates = [op for op in operations if op.returned is None and mentioned.isdisjoint(_iter_scalars(op.value))]
@@ -91,7 +94,10 @@ def _drop_unrelated_updates(model: Model, operations: Sequence[Op], impossible: 
 
 
 def _needs_each_response(model: Model, operations: Sequence[Op], meter: BudgetMeter) -> bool:
-    """Checks whether the operations have a valid order as soon as any one of their responses is unknown."""
+    """Checks whether every response in a counterexample is needed to show the violation.
+
+    A response is needed if the operations become linearizable when that one response is ignored.
+    """
     for index, op in enumerate(operations):
         if op.returned is None:
             continue

@@ -64,12 +64,13 @@ def compose_violation_message(model: Model, impossible_op: Op, analysis: Failure
 
 
 def _describe_contradiction(model: Model, impossible: Op, possible: PossibleStates) -> str:
-    """Describes what the operation should have seen, such as "every order of the operations leaves 2".
+    """Returns a phrase that says why a response is wrong, such as "every order of the operations leaves 2".
 
-    Sometimes the operation did see a possible value. For example, a cas may find the value that it expects, but write
-    one that contradicts other operations. Listing the possible values would then confuse, so a general phrase is used.
+    The phrase normally lists the values that the operation could legally have seen.
     """
     contradicts_itself = isinstance(model, Register) and impossible.type == FAIL and model.effect(impossible) is None
+    # Do not list the legal values if the operation saw one of them, because that would confuse the user. For example, a
+    # cas may find the value that it expects, and be wrong only because of the value that it writes.
     if _could_observe(model, possible, impossible) or contradicts_itself:
         return "no order of the operations allows that"
     if not possible.states or _has_only_raw_description(model, possible):
