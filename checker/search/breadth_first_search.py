@@ -1,27 +1,18 @@
 """Checks linearizability with a breadth-first search over the events of a history, called the frontier sweep.
 
-After each event, the search holds every way in which the operations so far could have been linearized. Each such
-possibility is called a configuration, as in Knossos. For example, while write(1) is in progress on a register that held
-0, the write either has taken effect or has not. If a read then returns 1, only the first possibility remains.
+After each event, the search holds every way in which the operations so far could have been linearized. Each possibility
+is a *configuration*, as in Knossos, and the set of all of them is the *frontier*. For example, while write(1) is
+running on a register that held 0, the write either has taken effect or has not. If a read then returns 1, only the
+first possibility remains.
 
-A *configuration* is a tuple (state, done, hideable, used):
+An operation must have taken effect by the time it returns. So at each return, the search extends every configuration
+until the returning operation is linearized. Concurrent operations may be linearized before it (just-in-time
+linearization, Lowe 2017). A configuration that cannot be extended in this way is dropped.
 
-- `done` is the bit mask of the open operations that are already linearized.
-- `hideable` is the bit mask of the open blind writes that can be linearized retroactively, without changing the state.
-  Another blind write was linearized while they were open, so they can be placed directly before that write, where
-  nothing observes them (reduction 3).
-- `used` counts the info operations of each class that have taken effect (reduction 2).
+If no configuration is left, the history is invalid. The search never looks ahead, so it fails at the first event that
+no linearization can explain.
 
-The *frontier* is the current set of configurations. At the return of x, each configuration is extended by the sequences
-of open operations that end in x (just-in-time linearization, Lowe 2017). Configurations without such an extension are
-dropped. The invariant is that every operation that returned before the current event is linearized in every
-configuration of the frontier. The sweep never looks ahead, so the event at which the frontier becomes empty is the
-first event that no linearization can explain.
-
-The sweep is exact, but it has two one-sided variants. A *beam search* truncates the frontier, so it can only prove a
-history valid. A *relaxed* sweep may use each info operation any number of times, so it can only prove it invalid.
-
-`encode_operations_as_integers.py` defines the other terms and lists the numbered reductions.
+`encode_operations_as_integers.py` defines the terms that the code uses, and lists the rules that prune the search.
 """
 
 from __future__ import annotations
@@ -35,29 +26,35 @@ from .encode_operations_as_integers import ILLEGAL, NEVER, OpKind, Problem
 CONFIGURATION_BYTES = 500
 """The memory per configuration, including its trail and its dictionary entry, measured on CPython 3.11."""
 BEAM_PATHS_PER_CONFIGURATION = 4
-"""Once a beam is full, the closure of a return stops after extending this many times the beam's width in paths."""
+"""A beam search with `width` results for a return stops looking for more after trying this many times `width` paths."""
 _MAX_COMPARISONS = 64
-"""A configuration is checked for dominance against at most this many others with the same state. Any limit is sound."""
+"""To see if a configuration is redundant, it is compared with at most this many others. Any limit is sound."""
 _CONFIGURATIONS_PER_STEP = 16
 """Cheap passes over the frontier cost one step of the budget per this many configurations."""
 
 RELAXED_INCONCLUSIVE = "valid if indeterminate operations could take effect any number of times"
 """The reason for giving up when a relaxed sweep reaches the end of the history."""
 
+# A configuration is the tuple (state, done, hideable, used):
+# - `state` is the state of the model.
+# - `done` is the bit mask of the running operations that are already linearized.
+# - `hideable` is the bit mask of the running writes that may have been overwritten before anything saw them. The search
+#   can still insert such a write just before the write that overwrote it, without changing `state`.
+# - `used` counts the indeterminate operations that are linearized. Identical operations share one counter.
 _Configuration = tuple[int, int, int, tuple[int, ...]]
-"""(state, done, hideable, used); see the module's docstring."""
+"""One way in which the operations so far could have been linearized."""
 Trail = tuple["Trail | None", int]
 """A linked list of the operations that led to a configuration, newest first. A hidden write is stored as `~index`."""
 
 
 class Reductions(NamedTuple):
-    """Switches the pruning rules (reductions) of the sweep on or off. No switch may change a verdict."""
+    """Turns the pruning rules (reductions) of the breadth-first search on or off. The rules never change a verdict."""
 
     # Skip the orders in which a write is overwritten before any operation sees it.
     hidden_writes: bool = True
     # Of two equivalent updates, such as two write(1), linearize the one that returns first before the other.
     earliest_first: bool = True
-    # If two search paths differ only in the indeterminate operations used, keep the one that used fewer.
+    # If two search paths reach the same point, keep only the one that linearized fewer indeterminate operations.
     fewest_used: bool = True
     dominance: bool = True  # Drop a search state if another search state allows all of the same continuations.
     # Merge search states that differ only in a register value that no remaining read or cas expects.
@@ -82,15 +79,14 @@ class SweepResult(NamedTuple):
 class Sweep:
     """Checks linearizability with a breadth-first search over the events, in plain Python.
 
-    The search holds the open operations and the frontier. The frontier is the set of all partial linearizations
-    (configurations) that are still possible.
+    After each event, the search holds all partial linearizations that are still possible. This set is the frontier.
 
-    A nonzero `width` selects a beam search, which keeps that many configurations and prefers those that have used the
-    fewest info operations. Its result is conclusive only if it finds a linearization. With `relaxed`, info operations
-    may take effect any number of times. If there is no linearization even then, the history is invalid.
+    The search is exact by default. Two options select variants that can each prove only one verdict:
 
-    `visited_states` holds the states that the sweep passed through at the most recent return. It accumulates over all
-    returns after the position `watched_from`.
+    - A nonzero `width` keeps only that many partial linearizations (a beam search). It prefers those with the fewest
+      indeterminate operations. It may drop the right one, so it can only prove a history valid.
+    - `relaxed` lets each indeterminate operation take effect any number of times. This accepts some invalid histories,
+      so it can only prove a history invalid.
     """
 
     def __init__(
@@ -110,17 +106,20 @@ class Sweep:
         self.width = width
         self.relaxed = relaxed
         self.reductions = reductions
-        # The distinct classes of indeterminate operations. All timed-out write(3) form one class, for example.
-        # A search state records how many of each class it has linearized in a tuple `used`, which has the same order.
+        # Identical indeterminate operations, such as all timed-out write(3), form a class. This list names the classes.
+        # In a search state, `used[i]` counts the linearized operations of the class `info_classes[i]`.
         self.info_classes = list(problem.info_ops_by_class)
-        # For each class of interchangeable operations, the number of indeterminate ones invoked so far.
+        # Counts the indeterminate operations invoked so far, separately for each class of identical operations.
         self.available = dict.fromkeys(self.info_classes, 0)
         self.bits: dict[int, int] = {}  # Maps the index of each open operation to its bit in the bit masks.
-        self.readers: dict[int, int] = {}  # Like `bits`, but only for the open read-only operations.
+        # Maps the index of each running read-only operation to its bit in the bit masks.
+        self.readers: dict[int, int] = {}
         # Maps the index of each open operation that may change the state to its bit in the bit masks.
         self.updates: dict[int, int] = {}
         self.blind_bits = 0  # The bit mask of the open writes that ignore the old state (blind writes).
         self.frontier: dict[_Configuration, Trail | None] = {(0, 0, 0, (0,) * len(self.info_classes)): None}
+        # The model states that the search visited while it processed the latest return. The set is normally replaced at
+        # every return. After the event index `watched_from`, each return adds to the set instead.
         self.visited_states: set[int] = set()
         self._watched_from = watched_from
 
@@ -157,7 +156,10 @@ class Sweep:
         return SweepResult(len(self.problem.events))
 
     def process_return(self, position: int, index: int) -> SweepResult | None:
-        """Processes the return of an operation. Returns a result if the sweep has to stop, and None otherwise."""
+        """Processes the return of an operation, and returns None if the search can go on.
+
+        Returns a result instead if the operation cannot be linearized, or if the search has grown too large.
+        """
         closure = _Closure(self, index)
         if not closure.compute():
             reason = f"more than {self.limit:,} configurations at event {position:,}"
@@ -206,8 +208,8 @@ class Sweep:
     ) -> dict[_Configuration, Trail | None]:
         """Shrinks the set of search states (configurations) by dropping the redundant ones.
 
-        A search state is redundant if another one allows every order of the remaining operations that it allows. A beam
-        search then keeps at most `width` of the rest.
+        A search state A is redundant if there is a search state B that can continue in every way that A can. If `width`
+        is set (a beam search), at most that many of the remaining search states are kept.
         """
         frontier = reached
         if len(reached) > 1 and self.reductions.dominance:
@@ -228,25 +230,24 @@ class Sweep:
     def _dominates(self, strong: _Configuration, weak: _Configuration) -> bool:
         """Checks whether the search state `strong` makes the search state `weak` redundant.
 
-        It does if every order of the remaining operations that is legal after `weak` is also legal after `strong`. Both
-        must have the same model state. To *hide* a write means to place it just before another write, so that nothing
-        sees it. Three conditions must hold:
-
-        - If only one of the two has linearized an open operation, there are two allowed cases. It is a read that
-          `strong` has linearized. Or it is a blind write that `strong` has not linearized but can hide, so that
-          `strong` can still choose between hiding and using it.
-        - `strong` can hide every outstanding write that `weak` can hide.
-        - `strong` has used no more info operations of any class, so it can repeat whatever `weak` does.
+        `weak` is redundant if `strong` can continue in every way that `weak` can. The caller must pass two search
+        states in which the model has the same state.
         """
         _, done, hideable, used = strong
         _, weak_done, weak_hideable, weak_used = weak
         differing = done ^ weak_done
+        # Both search states must have linearized the same running operations, with two exceptions.
+        # - `strong` may have linearized extra reads, because a read changes nothing.
+        # - `strong` may lack a write if it can still insert that write just before one that overwrites it (`hideable`).
+        #   Then `strong` can either catch up with `weak` or use the write later.
         if differing:
             reader_bits = sum(self.readers.values())
             if differing & ~((differing & hideable & ~done) | (differing & done & reader_bits)):
                 return False
+        # If `weak` can still treat a pending write as already overwritten, `strong` must have that option too.
         if weak_hideable & ~weak_done & ~done & ~hideable:
             return False
+        # `strong` must have at least the same indeterminate operations left, so that it can repeat what `weak` does.
         return all(count <= weak_count for count, weak_count in zip(used, weak_used, strict=True))
 
 
@@ -255,23 +256,24 @@ def _count_info_ops_used(configuration: _Configuration) -> int:
 
 
 class _Path(NamedTuple):
-    """A search state that is still being extended, because the returning operation is not linearized yet."""
+    """A partial linearization that the search still has to extend before it can get past the current return event."""
 
     configuration: _Configuration
-    # True if the path ends with a plain write or an indeterminate operation whose effect nothing has seen yet.
+    # True if no operation has seen the effect of the last update in this partial linearization. This is tracked only
+    # for updates that are unconditional writes or are indeterminate.
     is_unobserved: bool
     trail: Trail | None
 
 
 class _Closure:
-    """Handles one return event: finds all ways in which the returning operation can have taken effect.
+    """Handles the return of one operation, by finding all ways in which that operation can have taken effect.
 
     Any of the concurrent operations may have taken effect before it.
     """
 
     def __init__(self, sweep: Sweep, target: int) -> None:
         self.sweep = sweep
-        self.target = target  # The index of the returning operation.
+        self.target = target  # The index of the operation whose return event is being processed.
         self.target_bit = sweep.bits[target]
         # The search states that are possible after the return, each with the order that led to it.
         self.reached: dict[_Configuration, Trail | None] = {}
@@ -285,8 +287,9 @@ class _Closure:
                 self._updates_by_class.setdefault(sweep.problem.classes[index], {})[index] = bit
 
     def compute(self) -> bool:
-        """Fills `reached` with the search states possible after the return. Returns False if there are too
-        many.
+        """Fills `reached` with the search states that are possible after the return event.
+
+        Returns False if there are too many.
         """
         sweep, bit = self.sweep, self.target_bit
         for configuration, trail in sweep.frontier.items():
@@ -295,8 +298,8 @@ class _Closure:
                 self._record_reached_configuration(configuration, trail)
                 continue
             if hideable & bit:
-                # The returning write can be inserted just before a concurrent write that is already linearized.
-                # It is then overwritten at once, so it counts as linearized and the state stays the same.
+                # The write that returns now may have been overwritten by a concurrent write that is already linearized.
+                # So one option is to insert it just before that other write, which leaves the current state unchanged.
                 self._record_reached_configuration((state, done | bit, hideable, used), (trail, ~self.target))
             self._enqueue_path(_Path(configuration, is_unobserved=False, trail=trail))
         max_beam_paths = BEAM_PATHS_PER_CONFIGURATION * sweep.width
@@ -312,17 +315,19 @@ class _Closure:
         return True
 
     def _record_reached_configuration(self, configuration: _Configuration, trail: Trail | None) -> None:
-        """Records a search state in which the returning operation is linearized, and frees that operation's bit."""
+        """Records a search state that is possible after the current return event.
+
+        The operation that returned is removed from the bit masks, so that a later operation can reuse its bit.
+        """
         state, done, hideable, used = configuration
         self.states.add(state)
         self.reached.setdefault((state, done & ~self.target_bit, hideable & ~self.target_bit, used), trail)
 
     def _enqueue_path(self, path: _Path) -> None:
-        """Queues a search path to be extended later, unless it is redundant.
+        """Queues a partial linearization to be extended later, unless it is redundant.
 
-        A path is redundant if a queued path is the same except that it has used at most as many indeterminate
-        operations of each class. Without this check, two indeterminate operations could lead back and forth between the
-        same states.
+        It is redundant if an earlier one reached the same point and has at least the same indeterminate operations
+        left. Without this check, two indeterminate operations could lead back and forth between the same states.
         """
         state, done, hideable, used = path.configuration
         self.states.add(state)
@@ -338,9 +343,9 @@ class _Closure:
     def _extend_by_open_updates(self, path: _Path) -> None:
         """Tries each running update as the next operation of a partial linearization.
 
-        If nothing has seen the effect of the path's last update, plain writes are not tried, because they would only
-        overwrite it. No order is lost: a write that is overwritten unseen can be inserted afterwards, which is what the
-        `hideable` mask is for.
+        This skips the orders in which a write is overwritten before anything sees it. For example, write(2) is not
+        tried directly after write(1). The search can still reach that order: it linearizes write(2) alone, and later
+        inserts write(1) just before it.
         """
         sweep = self.sweep
         problem = sweep.problem
@@ -383,9 +388,10 @@ class _Closure:
             next_state = problem.transitions.step(state, op_class)
             index = problem.info_ops_by_class[op_class][used[group]]
             is_blind = hides_writes and problem.kinds[index] == OpKind.BLIND
-            # An indeterminate operation that changes nothing is useless, unless it can overwrite a running write.
-            # For example, a register holds 1, and write(2), cas(1, 3) and an indeterminate write(1) are concurrent.
-            # If 3 is read afterwards, write(1) may be needed to undo the 2, in the order write(2), write(1), cas(1, 3).
+            # An indeterminate operation that leaves the state unchanged is normally useless, and is skipped. The
+            # exception is a write that can undo a concurrent write. For example, a register holds 1. Then write(2),
+            # cas(1, 3) and a timed-out write(1) run concurrently. The only valid order may be write(2), write(1),
+            # cas(1, 3), although write(1) alone would change nothing.
             hides_a_write = is_blind and bool(sweep.blind_bits & ~(done | hideable))
             if next_state == ILLEGAL or (next_state == state and not hides_a_write):
                 continue
@@ -394,8 +400,9 @@ class _Closure:
             ):
                 continue
             if any(not bit & (done | hideable) for bit in self._updates_by_class.get(op_class, {}).values()):
-                # A running update does the same as this indeterminate one, and must take effect before it returns.
-                # So use that update first. The indeterminate one has no deadline, and stays available.
+                # Skip this indeterminate operation for now, because an identical update is running that is known to
+                # succeed. That update has to be linearized before it returns, so it goes first. The indeterminate
+                # operation can still be linearized at any later time.
                 continue
             next_used = used
             if not sweep.relaxed:
@@ -408,10 +415,10 @@ class _Closure:
             )
 
     def _record_extended_path(self, path: _Path) -> None:
-        """Stores a partial linearization that has just grown by one operation, as a result or for further extension.
+        """Stores a partial linearization that has just grown by one operation.
 
-        First it is extended by every open read that matches the new state. If it then contains the operation whose
-        return is being processed, it is a result. Otherwise it goes into the queue to be extended further.
+        First, every running read that matches the new state is linearized too. If the operation whose return is being
+        processed is now linearized, the result goes into `reached`. Otherwise it is queued to grow further.
         """
         (state, done_before, hideable, used), is_unobserved, trail = path
         done = done_before
@@ -428,23 +435,23 @@ class _Closure:
     def _must_wait_for_earlier_update(self, index: int, bit: int, done: int, hideable: int) -> bool:
         """Checks whether the search can skip this update for now, because an identical one should be linearized first.
 
-        Of two concurrent write(1), for example, the search tries only the order in which the one that returns first
-        goes first. This loses nothing as long as the two can swap places in any linearization.
-
-        They may not be able to if only the earlier one can still be inserted before a past write (it is in `hideable`).
-        In that case this update does not wait, so both orders are tried.
+        For example, two clients run write(1) concurrently, and client A's write returns first. Then the search tries
+        only the order that starts with A's write. The other order adds nothing, because the two writes can swap places.
         """
         returned = self.sweep.problem.returned
+        # Two identical writes cannot always swap places. Suppose that only the write that returns first is in
+        # `hideable`, so only that write can be inserted at an earlier point. Then both orders must be tried.
         return any(
             not done & other_bit and returned[other] < returned[index] and (not hideable & other_bit or hideable & bit)
             for other, other_bit in self._updates_by_class.get(self.sweep.problem.classes[index], {}).items()
         )
 
     def _can_any_op_observe_state(self, state: int, done: int) -> bool:
-        """Checks whether any operation that depends on the state, such as a read or a cas, is legal next in `state`.
+        """Checks whether a pending operation could see the value `state`, such as a read that returns that value.
 
-        The search uses this to avoid trying a write that nothing would see. No linearization is lost: an unseen write
-        can be inserted later, just before the write that overwrites it, or be left out if it is indeterminate.
+        If none could, the search does not try the write that leads to `state`. That is safe for two reasons. An
+        indeterminate write need not take effect at all. A successful write can be inserted later, just before the write
+        that overwrites it.
         """
         if (state, done) not in self._has_observer_cache:
             sweep = self.sweep
@@ -466,9 +473,7 @@ class _Closure:
 def reconstruct_linearization(problem: Problem, trail: Trail | None) -> list[int]:
     """Returns the linearization that the search found, as a list of operation indices.
 
-    `trail` is a linked list of the search's choices, newest first. Most entries are the index of the operation that
-    came next. A negative entry `~index` means that the search placed this write into the past, where it was overwritten
-    unseen. It belongs just before the last plain write so far.
+    `trail` is a linked list of the operations that the search chose, newest first.
     """
     entries = []
     while trail is not None:
@@ -479,6 +484,8 @@ def reconstruct_linearization(problem: Problem, trail: Trail | None) -> list[int
         if entry >= 0:
             order.append(entry)
             continue
+        # A negative entry, `~index`, stands for a write that was overwritten before anything saw it. Insert it just
+        # before the write that overwrote it, which is the last unconditional write in `order` so far.
         hiding_write = next(i for i in reversed(range(len(order))) if problem.kinds[order[i]] == OpKind.BLIND)
         order.insert(hiding_write, ~entry)
     return order

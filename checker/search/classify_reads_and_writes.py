@@ -1,9 +1,8 @@
 """Infers how each operation of a model with few states behaves, by trying every operation in every state.
 
-For example, this finds out which operations are read-only, and which ones overwrite any state.
-
-This lets a model that only defines `step` use the same reductions as one that declares readers, blind writes and
-effects.
+For example, this finds out which operations are read-only, and which ones overwrite any state. The search needs these
+facts to skip redundant orders. A model can declare them, but this module also gets them for a model that only defines
+`step`.
 """
 
 from __future__ import annotations
@@ -24,16 +23,14 @@ _TIME_DIVISOR = 20
 
 
 def infer_operation_effects(arrays: ProblemArrays, transitions: Transitions, meter: BudgetMeter) -> ProblemArrays:
-    """Works out which operations are reads, blind writes or other updates, by trying each one in every state.
+    """Works out which operations are reads, unconditional writes or other updates, by trying each in every state.
 
-    Where possible, this also finds the one state that an operation requires and the one that it produces.
+    Where possible, this also finds the state before and after each operation, such as 1 and 2 for cas(1, 2). Returns
+    `arrays` unchanged if the model has too many states.
 
-    Returns the problem unchanged if the model has too many states.
-
-    The inference is sound because it tries every state that operations of these classes can reach from the initial
-    state, in any order and any number of times. No search can reach another state, so a property of all these states
-    holds wherever a reduction relies on it. A table that is filled lazily during a search has gaps and cannot give this
-    guarantee.
+    The results are safe to rely on, because this tries every state that the operations can reach, in any order and with
+    any repetition. A search can never meet another state. The transitions that a search has cached would not be enough,
+    because they cover only some of the states.
     """
     next_states = _explore_all_states(arrays, transitions, meter)
     if next_states is None:
@@ -52,8 +49,8 @@ def infer_operation_effects(arrays: ProblemArrays, transitions: Transitions, met
     is_assignment = (is_reader | has_one_result) & ((legal_count <= 1) | is_always_legal)
     if not is_assignment.all():
         return arrays._replace(kinds=kinds)
-    # `requires` names the one state in which an operation is legal, but some operations are legal in none.
-    # Those get the number of a dummy state that never occurs.
+    # An operation that is illegal in every state still needs an entry in `requires`, the state in which it is legal. So
+    # it gets a dummy state that never occurs.
     unreachable_state = state_count
     only_legal_state = np.where(legal_count == 1, is_legal.argmax(axis=0), unreachable_state)
     requires = np.where(is_always_legal, NONE, only_legal_state)
@@ -68,7 +65,10 @@ def infer_operation_effects(arrays: ProblemArrays, transitions: Transitions, met
 
 
 def _explore_all_states(arrays: ProblemArrays, transitions: Transitions, meter: BudgetMeter) -> Int64Array | None:
-    """Returns the complete transition matrix, indexed by (state, class), or None if that is too expensive."""
+    """Returns a table of the next state, with a row for each state and a column for each distinct operation.
+
+    Returns None if computing the table is too expensive.
+    """
     class_count = int(arrays.classes.max(initial=-1)) + 1
     max_calls = min(MAX_STEP_CALLS, _BASE_STEP_CALLS + _STEP_CALLS_PER_OP * len(arrays.rows))
     seconds = meter.seconds_left()

@@ -43,10 +43,8 @@ _MAX_GENERATION = 1 << 29
 class CompiledSweep:
     """Runs the compiled breadth-first linearizability search. The search can stop at any event and resume later.
 
-    It remembers only the open operations and the frontier, which is the set of partial linearizations (configurations)
-    that are still possible.
-
-    `width` and `relaxed` have the same meaning as in `breadth_first_search.Sweep`.
+    It remembers only the running operations, and the partial linearizations that are still possible (the frontier).
+    `breadth_first_search.Sweep` explains the options `width` and `relaxed`.
     """
 
     def __init__(
@@ -103,16 +101,17 @@ class CompiledSweep:
         if self._width:
             return GaveUp(f"a beam of {self._width} configurations found no order")
         if self._relaxed:
-            # The relaxed search lets an indeterminate operation take effect repeatedly, so it accepts too much.
-            # If even it fails, the history is invalid, but the first real violation may lie earlier.
-            # So the operation at which it failed is not reported as evidence.
+            # The history is invalid, but the operation at which the search failed is not reported as evidence. In
+            # relaxed mode, an indeterminate operation may take effect many times. So the search may have run past the
+            # first real violation without noticing it.
             return Refuted()
         return Refuted((result.impossible_op,))
 
     def run(self, upto: int | None = None) -> SweepResult:
-        """Processes the events before index `upto` (by default all), unless the sweep has to stop earlier.
+        """Processes this object's events up to the index `upto`, or all of them by default.
 
-        The `position` of the result is an index into this object's events. Raises `OutOfBudgetError`.
+        The search stops earlier if it finds a violation or grows too large. The `position` of the result counts only
+        this object's events. Raises `OutOfBudgetError`.
         """
         scalars = self._memory.scalars
         event_count = len(self._input.events)
@@ -163,7 +162,7 @@ class CompiledSweep:
         )
 
     def _add_group_columns(self) -> None:
-        """Makes room for more kinds of indeterminate operations, by at least doubling the columns that track them."""
+        """Enlarges the search's arrays, at least doubling how many distinct indeterminate operations they can track."""
         moves = self._memory.moves
         group_count = moves.shape[1] - SLOT_COUNT
         new_group_count = max(_MIN_NEW_GROUPS, group_count)
@@ -211,13 +210,14 @@ class CompiledSweep:
         scalars[kernel.GENERATION] = 0
 
     def copy_with_reader(self, index: int, state: int) -> CompiledSweep:
-        """Returns a copy of this search in which the operation at `index` is replaced by a read that expects `state`.
+        """Returns a copy of this search in which the operation at `index` is replaced by a read that returns `state`.
 
-        The search must not have reached that operation yet.
+        Running the copy shows whether the object could have had that value during the operation. The search must not
+        have reached the operation yet.
         """
         inputs = self._input
         memory = copy.deepcopy(self._memory)
-        # Operations with the same class number count as identical, so the substituted read gets an unused number.
+        # Give the new read a class number of its own. The search treats operations with the same number as identical.
         classes = inputs.classes.copy()
         classes[index] = len(memory.steps.requires)
         kinds = inputs.kinds.copy()
@@ -235,10 +235,10 @@ class CompiledSweep:
 
 
 def count_events_before(arrays: ProblemArrays, position: int, *, end: bool = False) -> int:
-    """Returns how many of this object's invocations and returns come before `position` in the whole history.
+    """Counts the invocations and returns of this object that come before the history's event index `position`.
 
-    Pass `end=True` if `position` is that of a return. An invocation at the same position is ordered before that return,
-    so it is then counted too.
+    With `end=True`, invocations at `position` itself are counted too. Use that if `position` belongs to a return,
+    because invocations are ordered before returns with the same index.
     """
     return int(np.count_nonzero(arrays.invoked < position + end) + np.count_nonzero(arrays.returned < position))
 
@@ -246,9 +246,10 @@ def count_events_before(arrays: ProblemArrays, position: int, *, end: bool = Fal
 def could_state_occur_during_operation(sweep: CompiledSweep, index: int, state: int) -> bool:
     """Checks whether the object could have had the value `state` while the operation at `index` was running.
 
-    That is the case if a read of `state` would have been linearizable in place of the operation. So this makes that
-    substitution in a copy of `sweep`, and runs the copy until the read returns. `sweep` itself is unchanged. It must
-    not have reached the operation yet, and the operation must have a return.
+    To find out, this replaces the operation with a read that returns `state`, and checks whether that read is
+    linearizable. It works on a copy of the paused search `sweep`, which stays unchanged.
+
+    The search must be paused before the operation's invocation, and the operation must not be indeterminate.
     """
     return_event = count_events_before(sweep.arrays, int(sweep.arrays.returned[index]), end=True)
     result = sweep.copy_with_reader(index, state).run(upto=return_event + 1)

@@ -1,16 +1,11 @@
 """Implements the depth-first linearizability search in a form that numba can compile.
 
-An operation is linearized only when a return event forces it (Lowe's just-in-time linearization).
+`depth_first.py` has the same algorithm in plain Python, and explains why it is exact.
 
-This is the algorithm of `depth_first.py`, which explains why it is exact. A node is (event, state, done, used), where
-`event` is the index of the next return that the search has to get past. Nodes do not store which operations are open.
-Instead, a cursor walks forwards through the events, and backwards when the search backtracks, and tracks the open
-operations.
+Here, a node of the search tree does not store which operations are running. Instead, a cursor moves through the events
+and keeps track of them. The cursor moves backwards when the search backtracks.
 
-Info operations of one class form a *group*. A *move* is either the index of an open update, or `-1 - group` for the
-next unused info operation of a group.
-
-The data is packed into a few arrays with several columns, because every array argument adds to the cost of a call.
+The data is packed into a few arrays with several columns, because every array argument makes a call slower.
 """
 
 from __future__ import annotations
@@ -40,8 +35,10 @@ from .encode_operations_as_arrays import (
 from .encode_operations_as_integers import NEVER, OpKind
 from .numba_helpers import compile_with_numba, hash_int, look_up_next_state, lowest_set_bit
 
-# The compiled functions return one of these status codes.
-# The search found a linearization. `_descend_to_next_successor` also returns this code when it has entered a new node.
+# The compiled functions return one of the following status codes.
+#
+# `_SUCCESS` means that a linearization was found. From `_descend_to_next_successor`, it means only that one more
+# operation was linearized.
 _SUCCESS = 0
 _EXHAUSTED = 1  # The search has no moves left to try.
 # The compiled code cannot call the model, and needs the result of a step that is not cached yet. The Python caller must
@@ -54,7 +51,7 @@ _READER = int(OpKind.READER)
 _BLIND = int(OpKind.BLIND)
 
 _MAX_COMPARISONS = 64
-"""A new node is checked for dominance against at most this many visited nodes. Any limit is sound."""
+"""To see if a new search node is redundant, it is compared with at most this many others. Any limit is sound."""
 _INITIAL_STEPS_PER_CALL = 1 << 12
 _MAX_STEPS_PER_CALL = 1 << 17
 """These two bound the number of steps that the kernel takes between two checks of the budget."""
@@ -64,9 +61,9 @@ _REHASH_CHUNK_NODES = 1 << 17
 _HASH_BYTES_PER_NODE = 20
 """An upper bound on the memory per node in `_NodeStore.buckets` and `_NodeStore.next_node`."""
 
-# Each search node counts the indeterminate operations that it has linearized, in 16-bit counters.
-# Four counters are packed into one 64-bit word.
-# The top bit of each counter is kept free, so that one subtraction can compare two words counter by counter.
+# A search node records how many indeterminate operations it has linearized. It has one 16-bit counter for each group of
+# identical operations, and four counters are packed into one 64-bit word. The top bit of each counter stays free, so
+# that one subtraction can compare four pairs of counters.
 _COUNTERS_PER_WORD = 4
 _COUNTER_BITS = 16
 _MAX_COUNTER = (1 << 15) - 1
@@ -82,20 +79,24 @@ _OPERATION_COLUMNS = 5
 
 # Column indices of the `groups` array, which has one row per group of interchangeable indeterminate operations.
 _GROUP_CLASS = 0
-_IS_OBSERVER = 1  # 1 if the operations depend on the current state, as a cas does, and 0 if they are plain writes.
-_AVAILABLE = 2  # How many of these indeterminate operations were invoked before the current event.
+# 1 if this group's indeterminate operations depend on the current state, as a cas does. 0 for unconditional writes.
+_IS_OBSERVER = 1
+_AVAILABLE = 2  # How many indeterminate operations of this group have been invoked so far.
 _USED = 3  # How many indeterminate operations of this group the current search path has linearized.
 _GROUP_COLUMNS = 4
 
 # Column indices of `_NodeStore.nodes`, an array with one row per visited node of the depth-first search.
-_NODE_EVENT = 0
+_NODE_EVENT = 0  # The index of the next return event that the search has to get past.
 _NODE_STATE = 1
 _NODE_DONE = 2
-_NODE_USED = 3  # The first of the columns that count how many indeterminate operations have been linearized.
+# The counters of linearized indeterminate operations start at this column. Identical operations share a counter.
+_NODE_USED = 3
 
 # Columns of `_NodeStore.path`.
 _PATH_NODE = 0
-_PATH_MOVE = 1  # The operation that was linearized to reach this search node.
+# The operation that was linearized to reach this search node, called a move. A move is the operation's index. For an
+# indeterminate operation it is `-1 - g` instead, where g is the operation's row in `groups`.
+_PATH_MOVE = 1
 _PATH_TRIED = 2  # How many candidates for the next operation have been tried at this search node.
 _PATH_COLUMNS = 3
 
@@ -112,10 +113,12 @@ _DEPTH = 7  # This entry holds the current depth of the search, as an index into
 _NODE_COUNT = 8
 _FURTHEST_EVENT = 9
 _NODES_AT_LAST_PROGRESS = 10  # The number of visited nodes when the search last reached a new event.
-_MAX_STALLED_NODES = 11  # How many nodes may be visited without reaching a further event.
+# The search gives up after visiting this many search nodes without getting any further in the history.
+_MAX_STALLED_NODES = 11
 _STEPS = 12
 _PAUSE_AT_STEPS = 13
-# This entry holds the step that the model must compute next, encoded as `state * steps.width + op_class`.
+# When a state transition is not cached yet, this entry tells the Python caller which one to compute. It packs the state
+# and the operation's class number into one integer: `state * steps.width + op_class`.
 _MISSING_KEY = 14
 # Each open operation is assigned one bit in the masks above. `cursor[_SLOT_OPS + b]` is the operation that has bit b.
 _SLOT_OPS = 15
@@ -128,9 +131,10 @@ _CLOSES = -1
 
 
 class _NodeStore(NamedTuple):
-    """Holds the memory of the depth-first search: its current path, and a hash table of the visited nodes.
+    """Holds the memory of the depth-first search: its current path, and a hash table of the visited search nodes.
 
-    A node's hash key is its event, its model state, and its mask of linearized operations.
+    The hash key has three parts: how far the node is in the history, the model's state, and the bit mask of the running
+    operations that are linearized.
     """
 
     nodes: Int64Array
@@ -240,10 +244,11 @@ def _advance_past_linearized_returns(
 ) -> int:
     """Moves the search forward through the history until it has to choose between operations.
 
-    On the way, it linearizes each open read that matches the current state. It also skips the returns of operations
-    that are already linearized. Unless `order` is empty, the reads are written to it from index `order_length` on.
+    On the way, it linearizes each running read that matches the current state. It stops at the first return of an
+    operation that is not linearized yet.
 
-    Returns the new length of the order, or UNKNOWN if the model must first compute a state transition.
+    `order` is an output buffer with `order_length` entries in use. The linearized reads are appended to it, and the new
+    length is returned. Pass an empty array to record nothing. Returns UNKNOWN if a state transition is not cached yet.
     """
     while True:
         while cursor[_EVENT] < len(events) and events[cursor[_EVENT]] & 1 == 0:
@@ -323,10 +328,9 @@ def _record_visited_node(store: _NodeStore, groups: Int64Array, cursor: Int64Arr
     while other >= 0 and comparisons < _MAX_COMPARISONS:
         is_dominated = True
         for word in range(_NODE_USED, nodes.shape[1]):
-            # Check that `other` has linearized no more indeterminate operations than `new` in any group. One
-            # subtraction compares the four 16-bit counters in a word: for each, it computes 0x8000 + (the count of
-            # `new`) - (the count of `other`). Counts are below 0x8000, so the result is positive, and keeps its top
-            # bit, 0x8000, unless `other` has the larger count.
+            # `new` is redundant only if each of its counters is at least as high as the same counter of `other`. One
+            # subtraction compares all four 16-bit counters in a word. Set the spare top bit of each counter of `new`,
+            # and subtract the counters of `other`. A top bit is cleared exactly where `other` has the higher count.
             if ((nodes[new, word] | _COUNTER_TOP_BITS) - nodes[other, word]) & _COUNTER_TOP_BITS != _COUNTER_TOP_BITS:
                 is_dominated = False
         if is_dominated:
@@ -342,9 +346,9 @@ def _record_visited_node(store: _NodeStore, groups: Int64Array, cursor: Int64Arr
 def _can_any_op_observe_state(
     operations: Int32Array, steps: StepArrays, groups: Int64Array, cursor: Int64Array, state: int
 ) -> int:
-    """Returns 1 if an operation that depends on the state could be linearized next in `state`, and 0 otherwise.
+    """Checks whether a pending operation could see the value `state`, such as a read that returns that value.
 
-    Returns UNKNOWN if the table lacks a transition.
+    Returns 1 for yes and 0 for no, or UNKNOWN if a state transition is not cached yet.
     """
     observers = cursor[_OPEN] & ~cursor[_DONE] & ~cursor[_BLIND_WRITES]
     while observers:
@@ -369,15 +373,14 @@ def _can_any_op_observe_state(
 def _try_candidate_move(
     operations: Int32Array, steps: StepArrays, groups: Int64Array, cursor: Int64Array, candidate: int
 ) -> int:
-    """Returns the model's state after linearizing the operation with the number `candidate` next.
+    """Returns the state that the model would have if the operation `candidate` were linearized next.
 
-    The candidates are numbered from 0: first the open updates in invocation order, then one for each group of identical
-    indeterminate operations.
-
-    Returns NONE if the operation is illegal here or need not be tried, and UNKNOWN if the model must first compute the
-    transition.
+    Returns NONE if the operation is illegal here, or if the search can safely skip it. Returns UNKNOWN if a state
+    transition is not cached yet.
     """
     state = cursor[_STATE]
+    # The candidates are numbered from 0. The running updates come first, in invocation order. After them comes one
+    # candidate for each group of identical indeterminate operations.
     group = candidate - cursor[_UPDATE_COUNT]
     if group >= 0:
         if groups[group, _USED] >= min(groups[group, _AVAILABLE], _MAX_COUNTER):
@@ -415,10 +418,12 @@ def _try_candidate_move(
 def _move_passes_next_return(
     operations: Int32Array, returning_op: int, steps: StepArrays, cursor: Int64Array, next_state: int, move: int
 ) -> int:
-    """Checks whether linearizing the operation `move` also satisfies the operation that returns next.
+    """Checks whether linearizing the operation `move` lets the search get past the next return event.
 
-    That is so if `move` is `returning_op` itself, or if `returning_op` is a read that is legal in `next_state`. Returns
-    1 or 0, or UNKNOWN if the model must first compute a state transition.
+    That event is the return of `returning_op`. The search gets past it if `move` is that very operation, or if
+    `returning_op` is a read that matches `next_state`.
+
+    Returns 1 for yes and 0 for no, or UNKNOWN if a state transition is not cached yet.
     """
     if operations[returning_op, _KIND] != _READER:
         return int(move == returning_op)
@@ -447,10 +452,12 @@ def _descend_to_next_successor(
     order: Int64Array,
     rounds: int,
 ) -> int:
-    """Linearizes one more operation, to reach a search node that is not visited yet. Returns `_EXHAUSTED` if none can.
+    """Goes one level deeper in the search tree, by linearizing one more operation.
 
-    `rounds` is the number of passes over the candidate operations. With 1, they are simply tried in order. With 2, the
-    first pass tries only those that get the search past the next return event, and the second pass tries the rest.
+    Returns `_EXHAUSTED` if no operation leads to a new search node.
+
+    If `rounds` is 1, the candidate operations are tried in order. If it is 2, the most promising ones are tried first:
+    those that let the search get past the next return event in the history.
     """
     operations, events, path = event_table.operations, event_table.events, store.path
     depth = cursor[_DEPTH]
@@ -604,7 +611,8 @@ def run_compiled_depth_first_search(
 ) -> OrderFound | Refuted | GaveUp:
     """Searches depth-first for a linearization, in code compiled with numba.
 
-    Gives up after visiting `limit` nodes in total, or `patience` nodes without getting further in the history.
+    Gives up after visiting `limit` nodes of the search tree. It also gives up if `patience` nodes in a row get no
+    further in the history.
 
     The operations must be in invocation order. `depth_first.run_depth_first_search` explains `oldest_first`. Raises
     `OutOfBudgetError`.
@@ -658,9 +666,10 @@ def run_compiled_depth_first_search(
 
 
 def _find_blocking_op(event_table: _EventTable, furthest_event: int) -> tuple[int, ...]:
-    """Returns the operation to blame after a failed search: the one whose return no order of operations got past.
+    """Returns the operation to blame after a failed search, as a tuple with that operation's index.
 
-    The result is a tuple with that operation's index. It is empty if the furthest event reached is not a return.
+    This is the operation that returns at `furthest_event`, where the search got stuck. The tuple is empty if that event
+    is not a return.
     """
     if furthest_event >= len(event_table.events):
         return ()

@@ -1,21 +1,13 @@
 """Checks linearizability with a depth-first search, which is the fastest exact search on valid histories.
 
 This is the Wing-Gong search with Lowe's memoization and just-in-time linearization (Lowe 2017, "Testing for
-linearizability"). An operation is linearized only when the return of some operation forces it. So when an operation x
-returns, the search tries only the sequences of open operations that end in x. No linearization is lost, because each
-operation of a linearization can be moved as late as possible without passing the first return that needs it.
+linearizability").
 
-A search node consists of four things:
+The search linearizes operations as late as possible. When an operation returns, the search must linearize it, possibly
+after some concurrent operations. All other operations wait for a later return. This misses no solution, because the
+waiting operations can still be linearized later, in the same order.
 
-- the number of return events that the search has passed,
-- the state of the model,
-- which open operations are linearized, and
-- how many indeterminate operations of each class are linearized.
-
-A node determines the rest of the search exactly. It is also small, because every operation that has already returned is
-linearized and need not be recorded.
-
-`encode_operations_as_integers.py` defines the terms and lists the numbered reductions.
+`encode_operations_as_integers.py` defines the terms that the code uses, and lists the rules that prune the search.
 """
 
 from __future__ import annotations
@@ -32,10 +24,16 @@ NODE_BYTES = 300
 OPEN_OP_BYTES = 200
 """The memory that `_ReturnTable` needs per open operation and return, measured on CPython 3.11."""
 _MAX_COMPARISONS = 64
-"""A new node is checked for dominance against at most this many visited nodes. Any limit is sound."""
+"""To see if a new search node is redundant, it is compared with at most this many others. Any limit is sound."""
 
+# A node of the search tree holds four things:
+# - how many return events the search has passed,
+# - the state of the model,
+# - a bit mask of the running operations that are already linearized, and
+# - how many indeterminate operations are linearized, with one count for each group of identical ones.
+# Operations that have returned need no entry, because all of them are linearized.
 _Node = tuple[int, int, int, tuple[int, ...]]
-"""(returns passed, state, bit mask of the linearized open operations, info operations used per class)."""
+"""A node of the search tree. The rest of the search depends only on the node, not on the path to it."""
 _Move = tuple[_Node, list[int]]
 """A successor node, and the operations that are linearized on the way to it."""
 
@@ -43,23 +41,23 @@ _Move = tuple[_Node, list[int]]
 class _ReturnTable:
     """Lists the operations that the depth-first search can choose from at each return event of the history.
 
-    Each open operation has a bit in `bits`, which is reused after its return. These lists have one entry per return:
-
-    - `returning_ops`: the operation that returns.
-    - `updates`: (operation, bit, class, bits of the open updates of that class that return earlier) for each open
-      update, in invocation order.
-    - `readers`: (operation, bit, class) for each open reader.
-    - `observers`: (bit, class) for each open operation that is not a blind write.
-    - `available`: the number of info operations invoked so far, for each entry of `info_ops`.
+    `returning_ops`, `updates`, `readers`, `observers` and `available` have one entry per return event. In these
+    entries, `op_class` is a number that identical operations share.
     """
 
     def __init__(self, problem: Problem, meter: BudgetMeter) -> None:
         self.size_bytes = 0
+        # Each operation's bit in the bit masks. Once the operation has returned, another one can reuse the bit.
         self.bits = [0] * len(problem)
         self.returning_ops: list[int] = []
+        # The running updates in invocation order, as (index, bit, op_class, earlier_bits). `earlier_bits` is the bit
+        # mask of the identical running updates that return before this one.
         self.updates: list[list[tuple[int, int, int, int]]] = []
+        # The running read-only operations, as (index, bit, op_class).
         self.readers: list[list[tuple[int, int, int]]] = []
+        # The running operations that depend on the state, such as reads and cas operations, as (bit, op_class).
         self.observers: list[list[tuple[int, int]]] = []
+        # How many indeterminate operations have been invoked so far, with one count for each entry of `info_ops`.
         self.available: list[tuple[int, ...]] = []
         self.info_ops = list(problem.info_ops_by_class.items())
         self.info_observers = [
@@ -107,12 +105,14 @@ class _ReturnTable:
 def run_depth_first_search(
     problem: Problem, meter: BudgetMeter, limit: int, *, oldest_first: bool = False, patience: int = NO_LIMIT
 ) -> Outcome:
-    """Searches depth-first for a linearization. Gives up after `limit` nodes, or after `patience` nodes without
-    progress.
+    """Searches depth-first for a linearization. Raises `OutOfBudgetError`.
 
-    By default, moves that get past the next return are tried first. With 20 to 50 clients, this was measured to need 2
-    to 10 times fewer nodes than trying the oldest invocations first. Occasionally `oldest_first` is better, so both
-    orders are available. Raises `OutOfBudgetError`.
+    Gives up after visiting `limit` nodes of the search tree. It also gives up if `patience` nodes in a row get no
+    further in the history.
+
+    With `oldest_first`, operations are tried in invocation order. By default, the search prefers operations that let it
+    get past the next return event. In measurements with 20 to 50 clients, the default visited 2 to 10 times fewer
+    nodes. But `oldest_first` is occasionally better.
     """
     table = _ReturnTable(problem, meter)
     return_count = len(table.returning_ops)
@@ -130,7 +130,7 @@ def run_depth_first_search(
         if move is None:
             path.pop()
             if not path:
-                # Blame the operation at the furthest return that the search reached. No order could linearize it.
+                # The search failed. Blame the first operation whose return no search path got past.
                 return Invalid(problem.operations_at([table.returning_ops[furthest]]))
             continue
         node, linearized = move
@@ -151,10 +151,11 @@ def run_depth_first_search(
 class _VisitedNodes:
     """Remembers the nodes that the depth-first search has visited, so that it does not repeat work.
 
-    A new node is also skipped if a visited node differs from it only by having linearized no more indeterminate
-    operations of any kind. The visited node has at least as many of them left, so it can do everything that the new one
-    can. Skipping is safe: the visited node has either failed already, or is an ancestor whose remaining branches will
-    find any linearization that the new node would.
+    The search also skips a node that equals a visited one, except that it has used up more indeterminate operations.
+    The visited node still has those operations available, so it can do everything that the new node can.
+
+    This misses no linearization. Either the visited node has already failed, or it is an ancestor of the new node and
+    will still try its remaining branches.
     """
 
     def __init__(self) -> None:
@@ -162,7 +163,10 @@ class _VisitedNodes:
         self._used_counts: dict[tuple[int, int, int], list[tuple[int, ...]]] = {}
 
     def add(self, node: _Node) -> bool:
-        """Records a search node as visited. Returns False instead if an already visited node makes it redundant."""
+        """Records a search node as visited, and returns True if it is worth exploring.
+
+        Returns False and records nothing if the node cannot lead anywhere that a visited node cannot.
+        """
         passed, state, done, used = node
         visited = self._used_counts.setdefault((passed, state, done), [])
         if used in visited or any(all(map(le, other, used)) for other in visited[:_MAX_COMPARISONS]):
@@ -175,7 +179,7 @@ class _VisitedNodes:
 def _iter_moves_by_progress(problem: Problem, table: _ReturnTable, node: _Node) -> Iterator[_Move]:
     """Yields the children of a search node, with the most promising ones first.
 
-    These are the ones in which the operation that returns next is linearized, so that the search moves past that event.
+    A child is promising if it gets further in the history, past the next return event.
     """
     return iter(sorted(_iter_successor_moves(problem, table, node), key=lambda move: move[0][0] == node[0]))
 
@@ -217,11 +221,12 @@ def _iter_successor_moves(problem: Problem, table: _ReturnTable, node: _Node) ->
 
 
 def _can_any_op_observe_state(problem: Problem, table: _ReturnTable, passed: int, state: int, done: int) -> bool:
-    """Checks whether any operation that depends on the state, such as a read or a cas, is legal next in `state`.
+    """Checks whether a pending operation could see the value `state`, such as a read that returns that value.
 
-    If none is, it is pointless to linearize an indeterminate operation that leads to `state`. Plain writes do not
-    count, because they would overwrite `state` without seeing it. Nor do operations that are invoked after the next
-    return, because the operation that returns there must be linearized before them.
+    If none could, it is pointless to linearize an indeterminate operation that leads to `state`. Unconditional writes
+    do not count, because they overwrite the value without seeing it.
+
+    Only operations invoked before the next return event are considered. Later ones cannot be linearized yet.
     """
     step = problem.transitions.step
     if any(not done & bit and step(state, op_class) != ILLEGAL for bit, op_class in table.observers[passed]):
@@ -233,9 +238,8 @@ def _can_any_op_observe_state(problem: Problem, table: _ReturnTable, passed: int
 def _advance_past_linearized_returns(problem: Problem, table: _ReturnTable, node: _Node) -> _Move:
     """Moves the search forward through the history for as long as it has no choice to make.
 
-    Each open read that matches the current state is linearized at once. That loses no solution, because a read does not
-    change the state. The search then passes each return whose operation is already linearized, and stops at the first
-    return whose operation is not.
+    Each running read that matches the current state is linearized at once. That is safe, because a read does not change
+    the state. The search stops at the first return of an operation that is not linearized yet.
     """
     passed, state, done, used = node
     step = problem.transitions.step

@@ -53,11 +53,11 @@ class ProblemArrays(NamedTuple):
 
     Operations that cannot affect the verdict, such as failed writes and timed-out reads, are not included.
 
-    Register-like operations are described by two arrays, which is called the assignment form. An operation is legal
-    only in the state `requires`, and leads to the state `produces`. For example, cas(1, 2) requires 1 and produces 2. A
-    write requires NONE, which means any state. A read produces NONE, which means no change.
+    For a register, `requires` and `produces` hold the value before and after each operation. For example, cas(1, 2)
+    requires 1 and produces 2. A write works on any value, so its `requires` is NONE. A read changes nothing, so its
+    `produces` is NONE.
 
-    For other models these two arrays are meaningless, and transitions are looked up by class in a `TransitionTable`.
+    Models that do not work like a register ignore these two arrays, and use a `TransitionTable`.
     """
 
     requires: Int64Array
@@ -86,7 +86,7 @@ class ProblemArrays(NamedTuple):
         """
         if self.table_classes is not None:
             return self.table_classes
-        # Identical operations must get the same number, so compute it from the values that they require and produce.
+        # Identical operations must get the same number, so compute it from the register's value before and after.
         # Writes, reads and compare-and-sets use three separate ranges of numbers, in that order.
         sparse_classes = np.where(self.requires == NONE, self.produces + 1, self.state_count + 1 + self.requires)
         cas_ops = np.flatnonzero((self.requires != NONE) & (self.produces != NONE))
@@ -100,9 +100,9 @@ class ProblemArrays(NamedTuple):
         return dense_classes
 
     def select(self, indices: Int64Array, returned: Int64Array) -> ProblemArrays:
-        """Returns a copy with only the operations at `indices`. The model's states keep their numbers.
+        """Returns a copy with only the operations at `indices`.
 
-        The copy gets the return positions `returned[indices]`.
+        `returned` replaces `self.returned`, and must have the same length. The model's states are not renumbered.
         """
         assert self.has_assignment_form
         return self._replace(
@@ -137,12 +137,11 @@ def build_register_search_arrays(
 
 
 def encode_register_history_as_arrays(model: Model, columns: Columns) -> ProblemArrays | None:
-    """Encodes each operation of a history as the state that it requires and the state that it produces.
+    """Encodes each operation of a register history as two values: the value it expects and the value it writes.
 
-    For example, cas(1, 2) requires 1 and produces 2. Returns None if the model is not register-like, so that
-    `model.assignment` cannot describe the operations in this way.
+    For example, cas(1, 2) expects 1 and writes 2. Returns None if the model does not work like a register.
 
-    The `rows` of the result are rows of `columns`.
+    In the result, `rows[i]` says where operation i is stored in `columns`.
     """
     if not is_optimized_override_safe_to_use(
         type(model), "assignment", {"step", "effect", "readonly", "blind", "observes"}
@@ -180,19 +179,19 @@ def renumber_states(requires: Int64Array, produces: Int64Array, initial_state: i
 def encode_columns_by_operation_class(
     model: Model, operations: SelectedOperations, meter: BudgetMeter | None
 ) -> tuple[ProblemArrays, Transitions] | None:
-    """Encodes a history for a model that is not register-like, by numbering the classes of interchangeable operations.
+    """Encodes a history as arrays, in which identical operations get the same number (their class).
 
-    Returns None if this method does not apply to the model.
+    This is for models that do not work like a register. For speed, the model is called once for each distinct
+    operation, and not for every repetition. Returns None if the model does not allow this shortcut.
 
-    Equal rows are grouped first, so that the model is called once per group instead of once per operation. The `rows`
-    of the result are indices into `operations`.
+    In the result, `rows[i]` is the index of operation i in `operations`.
     """
     if any(getattr(type(model), name, None) is not getattr(Model, name, None) for name in ("effect", "identity")):
         return None
     columns = operations.columns
     if get_declared_fields(model) and (columns.fields is not None or columns.result_fields is not None):
-        # This model depends on extra fields of the events.
-        # The code below ignores them, so it would wrongly merge operations that differ only in those.
+        # Give up, because the model reads extra fields of the events. The code below does not compare those fields, so
+        # it would treat different operations as identical.
         return None
     errors = np.where(columns.type == FAIL_CODE, columns.error, 0)
     key_columns = [columns.f, columns.type.astype(np.int64), columns.value, columns.result, errors]
@@ -237,8 +236,8 @@ def _group_equal_rows(columns: list[Int64Array]) -> tuple[Int64Array, Int64Array
 def convert_problem_lists_to_arrays(problem: Problem) -> ProblemArrays:
     """Converts a `Problem`, which holds Python lists, to NumPy arrays for the compiled searches.
 
-    The `rows` of the result are the problem's operation indices. If the result is not in assignment form, a search also
-    needs a `TransitionTable` over `problem.transitions`.
+    The operations keep their indices. If the model does not work like a register, a search also needs a
+    `TransitionTable` built from `problem.transitions`.
     """
     rows = np.arange(len(problem))
     invoked = np.array(problem.invoked, np.int64)
@@ -270,10 +269,13 @@ def encode_problem_as_arrays(
 ) -> tuple[ProblemArrays, Transitions | None, Callable[[Int64Array], tuple[Op, ...]]]:
     """Converts the operations on one object to NumPy arrays for the compiled searches.
 
-    Returns three things: the arrays, the model's state transitions, and a function that turns row numbers back into
-    operations. The transitions are None for a register-like model.
+    Returns three things:
 
-    If `large` is true, equal rows are grouped first. For a large history that is cheaper than creating every `Op`.
+    - the arrays,
+    - the model's state transitions, or None if the model works like a register, and
+    - a function that looks up the `Op` objects for entries of `arrays.rows`.
+
+    Set `large` for a long history. For speed, identical operations are then encoded only once where possible.
     """
     operations = problem.input_operations
     if isinstance(operations, SelectedOperations):
@@ -329,9 +331,9 @@ class Refuted(NamedTuple):
 class StepArrays(NamedTuple):
     """Holds the model's state transitions as arrays, which compiled code reads with `numba_helpers.look_up_next_state`.
 
-    For a register-like model, `requires` and `produces` hold the state before and after each class of operations, and
-    `cells` is empty. For other models those two arrays are empty, and the remaining fields are those of a
-    `TransitionTable`.
+    A model that works like a register uses only `requires` and `produces`. They hold the value before and after each
+    distinct operation. Any other model uses only `cells`, `keys` and `width`, which come from a `TransitionTable`. The
+    unused arrays are empty.
     """
 
     requires: Int64Array
@@ -344,11 +346,12 @@ class StepArrays(NamedTuple):
 def build_transition_arrays(
     arrays: ProblemArrays, table: TransitionTable | None, classes: Int64Array | Int32Array
 ) -> StepArrays:
-    """Returns the arrays from which the compiled searches look up the model's state after an operation.
+    """Returns the model's state transitions as arrays that the compiled searches can read.
 
-    The result is outdated once `table.fill` has added transitions, so call this again then. `table` is None for a
-    register-like model, whose transitions follow from `arrays`. `classes[i]` is the number that operation i shares with
-    all operations identical to it.
+    `table` is None if the model works like a register. The transitions are then taken from `arrays`, and `classes`
+    gives identical operations the same number.
+
+    Call this again after every `table.fill`, because `fill` may replace the table's arrays.
     """
     if table is not None:
         empty = np.zeros(0, np.int64)
@@ -362,19 +365,20 @@ def build_transition_arrays(
 class TransitionTable:
     """Caches the model's state transitions in arrays that compiled code can read. The table is filled on demand.
 
-    Register-like models (those in assignment form) need no such table.
+    Compiled code cannot call the model. So when it finds an entry that is still UNKNOWN, it stops without changing
+    anything. The Python caller then calls `fill` and resumes the compiled code. `fill` may replace the arrays `cells`
+    and `keys`, so the caller must pass them in again.
 
-    The key of a transition is `state * width + class`. A dense table stores the next state in `cells[key]`, and `keys`
-    is empty. A table that grows too large becomes a hash table with linear probing over `keys` and `cells`.
-    `numba_helpers.look_up_next_state` reads both layouts.
-
-    A kernel that reads an UNKNOWN cell stops without changing anything and reports the state and the class. Its caller
-    then calls `fill` and resumes the kernel. `fill` may replace `cells` and `keys`, so they must be fetched again.
+    Models that work like a register do not need this table.
     """
 
     def __init__(self, transitions: Transitions, class_count: int) -> None:
         self._transitions = transitions
         self.width = max(1, class_count)
+        # A transition is looked up by the key `state * width + op_class`, where `op_class` numbers the distinct
+        # operations. In a small table, `cells[key]` is the next state and `keys` is empty. A large table is a hash
+        # table with linear probing, with its keys in `keys` and the next states in `cells`.
+        # `numba_helpers.look_up_next_state` reads both layouts.
         self.keys: Int64Array = np.zeros(0, np.int64)
         self.cells: Int32Array = np.full(self.width * _INITIAL_TABLE_ROWS, UNKNOWN, np.int32)
         self._entry_count = 0
@@ -389,7 +393,7 @@ class TransitionTable:
     def fill(self, state: int, missing_class: int) -> None:
         """Asks the model for a state transition that is not cached yet, and stores it.
 
-        If there are few classes of operations, this computes the transitions of all of them from that state.
+        If the history has few distinct operations, this computes the result of every one of them in `state`.
         """
         classes: Sequence[int] = (missing_class,)
         if self.width <= _MAX_CLASSES_FOR_ROW_FILL and not len(self.keys):

@@ -1,33 +1,40 @@
 """Encodes the operations on one object (usually one key) as small integers, for the linearizability algorithms.
 
-The model's states are numbered, and so are the classes of interchangeable operations, such as "write 3". The model
-computes each transition once, and the result is cached. This module also decides which operations can affect the
-verdict at all. It does not search.
+Each state of the model gets a number, and so does each distinct operation, such as "write 3". The model computes each
+state transition only once, and the result is cached. This module also drops the operations that cannot affect the
+verdict.
 
 The modules in `search/` and `fast/` share these terms:
 
-- A *position* is a point in the history's order of events (invocations and returns).
+- A *position* is the index of an event (an invocation or a return) in the history.
 - A *completed* operation has a return. It is *open* between its invocation and its return.
-- An *info* operation is indeterminate (Jepsen's `:info`). It has no return, so it may take effect at any time after its
-  invocation, or never.
-- A *reader* never changes the state. Every other operation is an *update*. A *blind write* is an update that is legal
-  in every state and whose resulting state does not depend on the previous one.
-- Operations of one *class* have the same transition in every state, so the model cannot tell them apart.
-- A problem is in *assignment form* if each operation requires at most one state and produces at most one state, as the
-  reads, writes and compare-and-sets (cas) of a register do.
+- An *info* operation is indeterminate (Jepsen's `:info`). It may take effect at any time after its invocation, or
+  never.
+- A *reader* never changes the state. Every other operation is an *update*.
+- A *blind write* always succeeds and ignores the old state. write(3) is one, but cas(1, 3) is not.
+- A *class* is a set of operations that behave identically, such as all write(3).
+- Operations are in *assignment form* if they work like those of a register. Each expects at most one value and writes
+  at most one value.
 
-The searches use seven reductions, none of which changes the verdict. Each is justified where it is implemented:
+Seven rules, called *reductions*, make the searches faster without changing the verdict. Each is justified where it is
+implemented.
 
-1. Eager reads: an open reader is linearized as soon as it is legal (`depth_first.py`, `breadth_first_search.py`).
-2. Counted info operations: info operations of one class are counted instead of being told apart, and having used fewer
-   of them is never worse (`depth_first.py`, `breadth_first_search.py`).
-3. Hidden writes: a blind write that nothing observes is placed directly before another blind write
-   (`breadth_first_search.py`).
-4. Earliest return first: of the open updates of one class, the one that returns first is linearized first
-   (`depth_first.py`, `breadth_first_search.py`).
-5. Unobservable info operations are dropped (`resolve_info_ops.py`).
-6. Info operations that must have taken effect are given a return (`resolve_info_ops.py`).
-7. State merging: states that no remaining operation requires are treated as one state (`breadth_first_numba_loops.py`).
+In `breadth_first_search.py`, and except for rule 3 also in `depth_first.py`:
+
+1. Eager reads: a read is linearized as soon as it matches the state.
+2. Counted info operations: the search tracks how many identical info operations it has linearized, not which ones. It
+   prefers the path that has more of them left.
+3. Hidden writes: a write that nothing sees is placed just before another write, which overwrites it.
+4. Earliest return first: of two identical open updates, the one that returns first is linearized first.
+
+In `resolve_info_ops.py`:
+
+5. An info operation is dropped if nothing can have seen its effect.
+6. An info operation that must have taken effect is treated as completed.
+
+In `breadth_first_numba_loops.py`:
+
+7. State merging: all values that no remaining operation expects are treated as one value.
 """
 
 from __future__ import annotations
@@ -69,10 +76,10 @@ _READER, _BLIND, _OTHER = OpKind  # Module-level names are used for speed, becau
 
 
 class Transitions:
-    """Caches the model's transition function. States and classes of interchangeable operations are numbered.
+    """Caches the results of the model's `step` function, so that each state transition is computed only once.
 
-    Two operations are in the same class if they have the same effect or the same `get_operation_equivalence_key`, which
-    covers everything that `Model.step` may inspect. `size_bytes` estimates the memory that the states occupy.
+    States are identified by numbers. So are operations: those that the model cannot tell apart, such as all write(3),
+    share one number, called their class. `size_bytes` estimates the memory that the states occupy.
     """
 
     def __init__(self, model: Model, meter: BudgetMeter | None = None) -> None:
@@ -91,7 +98,11 @@ class Transitions:
         self.size_bytes = 0
 
     def class_of(self, op: Op, effect: Effect | None) -> int:
-        """Returns the number of the operation's class, and allocates a number if the class is new."""
+        """Returns the operation's class: a number that it shares with all operations that behave identically.
+
+        Operations with an `effect` are compared by that effect. Others are compared by every field that `Model.step`
+        may read.
+        """
         class_key: Hashable = effect
         if effect is None:
             class_key = self._signature(op)
@@ -101,7 +112,10 @@ class Transitions:
         return op_class
 
     def step(self, state: int, op_class: int) -> int:
-        """Returns the number of the state after an operation of the class, or ILLEGAL. Raises `OutOfBudgetError`."""
+        """Applies an operation to a state and returns the next state, or ILLEGAL. Raises `OutOfBudgetError`.
+
+        States and operations are given as numbers, from `state_number` and `class_of`.
+        """
         row = self._rows[state]
         next_state = row.get(op_class)
         if next_state is None:
@@ -124,11 +138,12 @@ class Transitions:
 
 
 class Problem:
-    """Holds the input of a linearizability search: the operations on one object that can affect the verdict.
+    """Holds the input of a linearizability search: the operations on one key or other object, as parallel lists.
 
-    The algorithms identify an operation by its index in these lists. `invoked` and `returned` hold positions in the
-    order of events; `returned` is NEVER for an info operation. The lists are built on first use. If there is a `meter`,
-    building them checks the budget and may raise `OutOfBudgetError`.
+    Operations that cannot affect the verdict are left out. An operation is identified by its index in the lists.
+    `invoked` and `returned` hold event indices, and `returned` is NEVER for an indeterminate operation.
+
+    The lists are built on first use. That may raise `OutOfBudgetError` if `meter`, which tracks the budget, is given.
     """
 
     def __init__(self, model: Model, operations: Sequence[Op], meter: BudgetMeter | None = None) -> None:
@@ -201,8 +216,9 @@ class Problem:
 def can_affect_verdict(model: Model, op: Op) -> bool:
     """Checks whether the search has to consider the operation.
 
-    A failed operation is in no linearization, unless the model declares that the failure observed the state. A
-    read-only info operation can be left out of every linearization, because it has no result and changes nothing.
+    A failed operation normally does not matter, because it had no effect. It matters only if the model says that the
+    failure reveals something about the state. An indeterminate read never matters, because it has no result and changes
+    nothing.
     """
     if op.type == FAIL:
         return model.observes(op)
@@ -210,7 +226,7 @@ def can_affect_verdict(model: Model, op: Op) -> bool:
 
 
 def classify_operation(model: Model, op: Op) -> OpKind:
-    """Returns whether the model declares an operation as read-only, as a blind write, or as neither."""
+    """Classifies an operation as read-only, as a write that ignores the old state (`BLIND`), or as another update."""
     if model.readonly(op):
         return _READER
     if model.blind(op):

@@ -1,20 +1,13 @@
-"""Checks the linearizability of one object while its history is still growing, with a breadth-first search.
+"""Checks the linearizability of one object while its history is still growing.
 
-The search is the frontier sweep of `breadth_first_search.py`. It forgets the operations that it has decided.
+This runs the search of `breadth_first_search.py` event by event. To save memory, it forgets the operations that can no
+longer affect the verdict.
 
-An event is processed once every operation that was invoked before it has ended. Only then is it known which of the open
-operations took effect and what they returned. The sweep therefore lags behind the history by the duration of an
-operation, but otherwise works event by event like `breadth_first_search.Sweep`. It keeps only the frontier, the open
-operations, and the info operations that some configuration has not used yet.
+The search needs to know each operation's outcome in advance. So it processes an event only after all operations invoked
+before that event have ended. It therefore lags behind the history by about the duration of one operation.
 
-A result can carry more information than the fact that the operation took effect, such as the element that a dequeue
-removed. Knowing that result in advance may reveal a contradiction a few events before the first prefix that is invalid
-on its own. The violation is the same.
-
-An operation that never ends would block the sweep forever, so after a while it is presumed to be an info operation: it
-may take effect at any time, with any result, or never. That covers every possible ending, so a violation that is found
-under this presumption is real. But if the operation later succeeds or fails, the frontier may contain configurations
-that are not possible, and the object is left to the offline check of the whole history.
+Knowing outcomes in advance, such as the element that a dequeue will return, can reveal a violation a few events early.
+A check of the history up to that event alone would not fail yet, but would find the same violation later.
 """
 
 from __future__ import annotations
@@ -85,11 +78,13 @@ class OnlineSweep:
         self._model = model
         self._meter = meter
         self._limit = limit
-        # In the next three collections, an operation's ID is the event index of its invocation.
-        # These operations have been invoked, but their completion has not arrived yet.
+        # The operations that have been invoked and have not ended yet, keyed by the event index of their invocation.
         self._running_ops: dict[int, Op] = {}
+        # The operations that ran for so long that they are treated as indeterminate, as the indices of their
+        # invocations.
         self._presumed_info_ops: set[int] = set()
-        # The sweep has processed the invocations of these operations, but not their returns.
+        # The operations for which the search has processed the invocation, but not yet the return. This maps the event
+        # index of each invocation to the operation's index in `_problem`.
         self._open_op_indices: dict[int, int] = {}
         self._waiting_events: list[tuple[int, int, Op]] = []  # A heap of (position, is_return, operation).
         self._problem = _GrowingProblem(model)
@@ -113,6 +108,9 @@ class OnlineSweep:
     def complete(self, op: Op) -> None:
         """Records that an operation ended as ok, fail or info. Raises `CannotCheckOnlineError`."""
         raise_if_not_checkable_online(self._model, op)
+        # An operation that ran for too long was treated as indeterminate. If it now turns out to have succeeded or
+        # failed, the search may have accepted orders that are impossible. The object is then left to the final check of
+        # the whole history.
         if op.invoked in self._presumed_info_ops:
             self._presumed_info_ops.remove(op.invoked)
             if op.returned is not None:
@@ -138,6 +136,8 @@ class OnlineSweep:
             if self._waiting_events[0][0] >= self.processed_until:
                 if len(self._waiting_events) < _MAX_WAITING_EVENTS:
                     break
+                # An operation that never ends would block the search forever, so treat the oldest running operation as
+                # indeterminate. That covers every outcome that it may still have, so any violation found is real.
                 oldest = self._running_ops.pop(self.processed_until)
                 self._presumed_info_ops.add(oldest.invoked)
                 self._enqueue_events(oldest)
@@ -185,8 +185,8 @@ class OnlineSweep:
     def _trim_frontier(self) -> None:
         """Frees memory that the search no longer needs.
 
-        It forgets the order in which past operations were linearized. It also forgets each indeterminate operation that
-        all search states have already linearized.
+        This forgets the order in which past operations were linearized. It also forgets an indeterminate operation once
+        that operation has taken effect in every linearization that is still possible.
         """
         sweep = self._sweep
         used_by_all = list(map(min, zip(*(used for *_, used in sweep.frontier), strict=True)))
@@ -203,7 +203,7 @@ class OnlineSweep:
             sweep.frontier[state, done, hideable, remaining] = None
 
     def _compact_problem_and_sweep(self) -> None:
-        """Frees the memory of decided operations, by copying only what is still needed into a new search."""
+        """Frees the memory of finished operations, by copying only what is still needed into a new search."""
         old_problem, old_sweep = self._problem, self._sweep
         problem = _GrowingProblem(self._model)
         sweep = Sweep(problem, self._meter, self._limit)

@@ -1,8 +1,9 @@
-"""Caches compiled kernels on disk, and recovers from cache files that can no longer be loaded.
+"""Caches functions that numba has compiled on disk, and recovers from cache files that can no longer be loaded.
 
-Numba's index of a kernel is a pickle that refers to the classes of the kernel's arguments. Numba unpickles the index
-before it checks whether the index is current. So after an update that has renamed such a class or its module, numba
-alone would fail at every call, until somebody deletes the files. A truncated file has the same effect.
+Numba keeps an index file for each cached function. That file is a pickle, which refers to the classes of the function's
+arguments. If an update renames such a class or its module, the file cannot be unpickled. Numba unpickles the file
+before it checks whether the file is outdated. So without this module, every call would fail until the user deleted the
+cache. A truncated file has the same effect.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ class _RecoveringCache(FunctionCache):
             return None
 
     def _discard_index(self) -> None:
-        """Empties the index, which numba would otherwise load again when it saves the new machine code."""
+        """Empties the cache's broken index file. Otherwise numba would fail on it again when saving the new code."""
         try:
             self.flush()  # type: ignore[no-untyped-call]
         except OSError:
@@ -32,7 +33,10 @@ class _RecoveringCache(FunctionCache):
 
 
 def enable_disk_cache(kernel: object) -> None:
-    """Does what `njit(cache=True)` does, but with a cache that recovers. Numba has no public option for that."""
+    """Enables numba's disk cache for a function, as `njit(cache=True)` does, but tolerates unreadable cache files.
+
+    Numba has no public option for that, so this sets a private attribute.
+    """
     if isinstance(kernel, Dispatcher):  # With NUMBA_DISABLE_JIT, a kernel is a plain function.
         cache = _RecoveringCache(kernel.py_func)  # type: ignore[no-untyped-call]
         kernel._cache = cache  # type: ignore[attr-defined]  # noqa: SLF001

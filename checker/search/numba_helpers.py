@@ -99,10 +99,11 @@ _INNER_KERNEL_OPTIONS = {
 
 
 def compile_numba_helper(function: _Function) -> _Function:
-    """Compiles a function that only kernels call and that allocates no arrays. It is compiled as part of its caller.
+    """Compiles a small helper function as part of the compiled function that calls it.
 
-    Reference counting of arrays is disabled, because it costs more than the work of a small function. This is safe
-    because the Python caller of the outer kernel holds references to all arrays.
+    The helper must not allocate arrays, and cannot be called from Python. It skips reference counting of arrays, which
+    would cost more than the helper's own work. That is safe because the Python code that started the compiled call
+    keeps all arrays alive.
     """
     return cast("_Function", cast("Callable[..., Any]", njit)(**_INNER_KERNEL_OPTIONS)(function))
 
@@ -138,9 +139,10 @@ def hash_int(number: int) -> int:
 
 @compile_with_numba
 def look_up_next_state(steps: StepArrays, state: int, op_class: int) -> int:
-    """Returns the model's state after an operation of class `op_class`, from the cached transitions.
+    """Returns the model's state after an operation, from the cached transitions.
 
-    Returns NONE if the operation is illegal in `state`, and UNKNOWN if the transition has not been computed yet.
+    `op_class` identifies the operation: identical operations share this number. Returns NONE if the operation is
+    illegal in `state`, and UNKNOWN if the transition has not been computed yet.
     """
     # A register-like model has no transition table: each operation just requires one state and produces one.
     if len(steps.cells) == 0:
@@ -152,7 +154,7 @@ def look_up_next_state(steps: StepArrays, state: int, op_class: int) -> int:
         return int(produces)
     key = state * steps.width + op_class
     size = len(steps.keys)
-    if size == 0:  # Without hash keys, the transitions are stored in a plain array that is indexed by `key`.
+    if size == 0:  # A small table of state transitions is a plain array. Only a large one is a hash table.
         if key < len(steps.cells):
             return int(steps.cells[key])
         return UNKNOWN

@@ -1,8 +1,10 @@
-"""Compiles the searches and the transaction loops ahead of time: `python -m splitbrain.checker.search.precompile`.
+"""Compiles the checker's numba functions ahead of time: `python -m splitbrain.checker.search.precompile`.
 
-Normally a command compiles the kernels that it needs on first use and prints a notice. The test setup runs this module
-instead, and users may do the same. Numba caches the result next to the modules or in NUMBA_CACHE_DIR. It compiles each
-kernel for the argument types of the call, so the calls below must use the same types as a real check.
+Normally a command compiles each function on first use, and prints a notice. The test setup runs this module to avoid
+that delay, and users may do the same. Numba caches the result next to the modules or in NUMBA_CACHE_DIR.
+
+Numba compiles a function separately for each combination of argument types. So the calls below must use the same types
+as a real check.
 """
 
 from __future__ import annotations
@@ -44,8 +46,9 @@ def precompile_depth_first_search() -> None:
     with override_compile_threshold(0):
         search.check_zones()
     search.run_depth_first(BudgetMeter(Budget()), 1)
-    # The code that grows the search's node table is compiled only when it runs, so a large search is needed too.
-    # Concurrent writes followed by an impossible read provide one: ruling out all orders takes about 24,000 nodes.
+    # The code that enlarges the table of visited search nodes is compiled only when it first runs. To trigger it, check
+    # a hard history: concurrent writes, followed by an impossible read. Ruling out all orders of these writes would
+    # take about 24,000 search nodes.
     count = _CONCURRENT_WRITES
     ops = [Op(process=n, f="write", value=n, type=OK, invoked=n, returned=count + n) for n in range(count)]
     ops.append(Op(process=0, f="read", result=-1, type=OK, invoked=2 * count, returned=2 * count + 1))

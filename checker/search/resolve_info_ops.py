@@ -1,26 +1,17 @@
 """Simplifies a search by deciding, where possible, whether each indeterminate operation took effect.
 
-For example, a timed-out write(5) can be dropped if no operation ever saw 5. It must have taken effect if a read
-returned 5 and nothing else wrote 5.
+Two rules are applied until nothing changes (reductions 5 and 6 in `encode_operations_as_integers.py`):
 
-Both reductions need the assignment form, in which each operation requires at most one state and produces at most one.
-An operation that observes "the value is not v" does not fit that form, so an object with one is not reduced.
+- An indeterminate operation is dropped if nothing can have seen its effect. For example, a timed-out write(5) is
+  dropped if no operation needs the value 5.
+- An indeterminate operation is treated as completed if it must have taken effect. For example, a timed-out write(5)
+  took effect if a read returned 5 and nothing else wrote 5.
 
-*Unobservable operations* (reduction 5). Let A be the smallest set of states such that
+Repeating the rules can decide more operations. For example, once cas(1, 2) is known to have taken effect, something
+must have written 1.
 
-- every state that a completed operation requires is in A, and
-- if an info operation requires a and produces b, and b is in A, then a is in A.
-
-Info operations that produce a state outside A are dropped. Proof: delete all of them from a linearization. Wherever the
-state was in A, its producer is kept, so the state there is unchanged; and the kept operations require only states in A.
-The simpler rule "drop it if its value is never read" would be wrong. Starting from 0, the history info write(1), info
-cas(1, 2), read 2 needs the write, although no read returns 1.
-
-*Forced operations* (reduction 6). Suppose that a completed operation requires v, and that the only producer of v is an
-info operation (the initial value counts as a producer). That info operation took effect before the earliest return of
-the operations that require v, so it is given that return. If it was invoked after that return, the history is invalid.
-
-The two reductions are repeated until nothing changes, because a forced cas requires a state in turn.
+The rules work only if each operation expects at most one value and writes at most one. So they are not applied to an
+object if one of its operations only shows that "the value is not v".
 """
 
 from __future__ import annotations
@@ -34,10 +25,12 @@ from .encode_operations_as_integers import NEVER
 
 
 class _Observations(NamedTuple):
-    """Records, for each value of a register, the first operation that returned after seeing that value.
+    """Records, for each value of a register, the earliest proof that the register held that value.
 
-    `first_observer` holds the operation's index, and `first_return` the position of its return. Both arrays have an
-    extra last entry, so that they can be indexed with NONE (-1).
+    The proof is an operation that saw the value, such as a read. If several did, the one that returned first is
+    recorded. `first_observer` holds that operation's index, and `first_return` the event index of its return.
+
+    Both arrays have an extra last entry, so that they can be indexed with NONE (-1).
     """
 
     # The event index at which the value was first seen, or NEVER if no completed operation saw it.
@@ -62,14 +55,17 @@ def resolve_indeterminate_operations(arrays: ProblemArrays) -> ProblemArrays | R
     producer_counts[arrays.initial_state] += 1
     dropped: list[Int64Array] = []
     while len(info_ops):
-        # Drop the indeterminate operations whose effect nothing can observe.
+        # Drop the indeterminate operations that write a value which no completed operation needs, even indirectly.
+        # Removing them from a valid linearization leaves it valid. Every remaining operation expects a needed value,
+        # and the operations that write needed values are all kept.
         is_observable = _observable_states(arrays, observations, info_ops)[arrays.produces[info_ops]]
         dropped.append(info_ops[~is_observable])
         np.subtract.at(producer_counts, arrays.produces[info_ops[~is_observable]], 1)
         info_ops = info_ops[is_observable]
 
-        # An indeterminate operation must have taken effect if it is the only writer of a value that was read.
-        # It did so before the first read of its value returned, so from here on it counts as completed at that moment.
+        # An indeterminate operation must have taken effect if it is the only source of a value that was read. (The
+        # initial value counts as a source too.) So treat the operation as completed, at the moment when the first read
+        # of that value returned. If the operation was invoked only after that moment, the history is invalid.
         produced = arrays.produces[info_ops]
         is_forced = (producer_counts[produced] == 1) & (observations.first_return[produced] != NEVER)
         if not is_forced.any():
@@ -100,10 +96,13 @@ def _record_observations(
 
 
 def _observable_states(arrays: ProblemArrays, observations: _Observations, info_ops: Int64Array) -> BoolArray:
-    """Returns a mask of the register values that could affect the result of some completed operation.
+    """Returns a mask of the register values that some completed operation may depend on.
 
-    These are the values that a completed operation saw, and those from which indeterminate operations could lead to
-    one. For example, if a read returned 2 and a cas(1, 2) timed out, both 1 and 2 are in the mask.
+    These are the values that completed operations saw. The mask also has the values that indeterminate cas operations
+    could have turned into a seen value, in one or more steps.
+
+    For example, if a read returned 2 and a cas(1, 2) timed out, both 1 and 2 are in the mask. A timed-out write(1) may
+    then be needed, although no read returned 1.
     """
     is_observable: BoolArray = observations.first_return != NEVER
     conditional_ops = info_ops[arrays.requires[info_ops] >= 0]
