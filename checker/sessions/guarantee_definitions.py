@@ -40,8 +40,9 @@ def make_all_guarantees_undecided(reason: str) -> dict[str, GuaranteeResult]:
 def split_into_sessions(operations: Iterable[Op]) -> list[list[Op]]:
     """Groups operations, given in invocation order, into sessions.
 
-    A session is a sequence of operations of one process. It ends with an indeterminate operation, because it is unknown
-    what that operation observed or whether it came before the process's next one.
+    A session is a sequence of operations of one process. If an operation is indeterminate, the process starts a new
+    session after it. The reason is that an indeterminate operation may take effect after the process's next one, and
+    nobody knows what it saw.
     """
     sessions: list[list[Op]] = []
     current_sessions: dict[int | str, list[Op]] = {}

@@ -1,32 +1,18 @@
 """Reports which weaker guarantees still held in a history that is not linearizable, to show how severe a violation is.
 
-This covers the four session guarantees of Terry et al. 1994 ("Session guarantees for weakly consistent replicated
-data"), and the staleness of reads. A session is the sequence of operations of one process on one object. After an
-indeterminate operation, the client continues under a new process number, as a new session.
+The report says how stale the reads were. It also covers the four session guarantees of Terry et al. 1994 ("Session
+guarantees for weakly consistent replicated data"):
 
-The guarantees are decided exactly for registers in which every value that was read was written once, and for lists in
-which every element was appended once. In all other cases they are reported as undecided, and never guessed.
+- Read your writes: a read sees the earlier writes of its session.
+- Monotonic reads: a read never returns an older value than the previous read of its session.
+- Writes follow reads: a write is ordered after every value that its session has read.
+- Monotonic writes: the writes of a session take effect in the order in which they were sent.
 
-*Registers.* A guarantee holds if there is an order of the updates, the same for all clients, that satisfies it. Reads
-may return any older version. But the updates must respect real time (an update precedes every update that was invoked
-after it returned, or after a read returned its value), and each cas must directly follow the version that it replaced.
-In terms of that order:
+A session is the sequence of operations of one process on one object. After an indeterminate operation, the client
+continues under a new process number, as a new session.
 
-- Read your writes: a read returns the last earlier write of its session, or a later version.
-- Monotonic reads: a read returns the same version as the previous read of its session, or a later one.
-- Writes follow reads: a write comes after every version that its session has read. A version that was read before the
-  write began had already taken effect, so real time implies this guarantee. A single register cannot show a violation.
-- Monotonic writes: the writes of a session appear in session order. Real time would imply this too, so it is not
-  assumed for this guarantee, and a chain of cas operations can then reveal a different order. If a client reads
-  another's second write and then its first, that violates monotonic reads and not monotonic writes: the second read may
-  have come from a replica that had only the first write.
-
-Each guarantee is thus a set of constraints "version a precedes or equals version b". If these constraints and real time
-form no cycle, they have a topological order, and if they do form one, no order can satisfy them. So the check is exact
-(see `topological_sort_writes.py`).
-
-*Lists.* A read returns the entire content of the replica that served it, so the paper's definitions apply directly: the
-read must contain whatever the guarantee requires that replica to have.
+`register_guarantees.py` checks registers, and `list_guarantees.py` checks lists. Both checks are exact, but they must
+be able to tell which operation wrote each value that was read. Otherwise the guarantees are reported as undecided.
 """
 
 from __future__ import annotations
@@ -85,14 +71,16 @@ def summarize_guarantees(
     """Builds the report on which session guarantees still held in a non-linearizable history (`Verdict.promises`).
 
     Only the invalid objects are examined, because a linearizable object satisfies every guarantee. `lost` maps a key to
-    the event index at which one of its updates was permanently lost. The report has these fields:
+    the event index at which one of its updates was permanently lost.
 
-    - `sessions`: the definition of a session.
-    - `guarantees`: for each guarantee, `holds` (true, false, or null if undecided), `because`, and the `operations`
-      that show a violation.
-    - `stale_reads`: their `count`, the `worst` of them (see `StaleRead`), and the indices of their invocations as
-      `events`. It is null if staleness could not be determined.
-    - `sentence`: a summary in English, which is empty if nothing is known.
+    The report has these fields:
+
+    - `sessions` defines what a session is.
+    - `guarantees` has an entry for each guarantee. `holds` is true, false, or null if undecided. `because` gives the
+      reason, and `operations` lists the evidence for a violation.
+    - `stale_reads` is null if staleness could not be determined. Otherwise `count` is the number of stale reads,
+      `worst` describes the stalest ones, and `events` lists the event indices of their invocations.
+    - `sentence` is a summary in English. It is empty if nothing is known.
     """
     objects = [
         check_object_session_guarantees(model, ops, lost.get(key, NEVER)) for key, ops in invalid_objects.items()

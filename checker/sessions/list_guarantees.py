@@ -1,4 +1,8 @@
-"""Checks the session guarantees on an append-only list, where each read shows the entire state of one replica."""
+"""Checks the session guarantees on an append-only list.
+
+A read returns the entire content of the replica that served it. So each guarantee can be checked directly, by looking
+at which elements the reads contain and in what order.
+"""
 
 from __future__ import annotations
 
@@ -67,7 +71,7 @@ def check_list_session_guarantees(initial: Sequence[Hashable], operations: Seque
 
 
 def get_elements_returned_by_read(op: Op) -> Elements:
-    """Returns the frozen elements of the list that a read returned."""
+    """Returns the elements of the list that a read returned, converted to hashable values."""
     elements = op.result or ()
     if set(map(type, elements)) <= _ALREADY_FROZEN_TYPES:
         return tuple(elements)
@@ -148,23 +152,23 @@ def _monotonic_writes_violations(
 def _writes_follow_reads_violations(
     sessions: Sequence[Sequence[Op]], reads: ElementsByRead, representatives: Sequence[_IndexedRead]
 ) -> Iterator[GuaranteeResult]:
-    """Finds violations of writes-follow-reads: reads that show an append without what its client had read before.
+    """Finds violations of the guarantee "writes follow reads" in a list.
 
     For example, a client reads [1] and then appends 2. Any read that contains 2 must then contain 1 before it.
-
-    Only one of the elements that the client had read needs to be compared: the one that comes last in the examined
-    read. A missing element counts as coming after all others.
     """
     for session in sessions:
         for read in representatives:
+            # The session's next append must appear in `read` after every element that the session has seen so far. So
+            # it is enough to track the seen element that `read` lists last. An element that `read` lacks counts as
+            # last.
             last_element: Hashable = None
             last_index = -1
             for op in session:
                 if op.f == "read":
                     elements = reads[op.invoked]
                     if len(representatives) == 1:
-                        # Here all reads are prefixes of one list, so they start with the same elements.
-                        # Skip those that an earlier read of this session has already covered.
+                        # Every read is a prefix of the same list, so this read repeats the elements that the session
+                        # has already seen. Only the new elements need to be examined.
                         elements = elements[last_index + 1 :]
                     for element in elements:
                         index = read.indices.get(element, len(read.indices))

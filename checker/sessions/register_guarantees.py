@@ -1,23 +1,18 @@
-"""Checks the session guarantees on a register and finds its stale reads, if every value that was read was written once.
+"""Checks the session guarantees on a register, and finds its stale reads.
+
+This works only if every value that was read was written exactly once.
 
 Each guarantee demands that certain writes come before others. For example, if a client writes 1 and then reads 2,
-read-your-writes demands that 1 was written before 2. The guarantee holds if these demands and real time form no cycle.
-Reads may return old values here, so a read proves only that its value existed when the read returned.
+read-your-writes demands that 1 was written before 2. A guarantee holds if one order of all updates meets the demands of
+every client. That order must also follow two rules:
 
-A *version* is the initial value or an update that took effect. A *block* is a write together with the chain of cas
-operations that built on it. No other version can come between the versions of a block, so whole blocks are ordered.
+- It respects real time. An update that has returned, or whose value a read has returned, comes before every update that
+  is invoked later. Reads themselves may return old values.
+- Each cas comes directly after the update whose value it replaced. So a chain such as write(1), cas(1, 2), cas(2, 3)
+  stays together. The code calls such a chain a *block*.
 
-A history can have a million operations, so everything is computed on arrays, and only a few blocks are passed to
-`can_order_version_blocks`. They are chosen as follows:
-
-- All blocks are sorted by the smaller of their `ends` and `starts`, where `starts` also counts reads. This gives each
-  block its *rank*.
-- A *backward edge* is a constraint that leads from a higher rank to a lower one.
-- A cycle must return to its origin, so backward edges cover all ranks from its lowest to its highest. Only the blocks
-  in ranges that backward edges cover need to be ordered.
-
-A linearizable history has no backward edge: each operation of a session returned before the next one began, so their
-blocks are in real-time order. A history with few faults has few backward edges.
+Such an order exists exactly if the demands and the rules form no cycle. A history can have a million operations, so the
+work is done on NumPy arrays.
 """
 
 from __future__ import annotations
@@ -59,17 +54,18 @@ from .topological_sort_writes import can_order_version_blocks
 
 
 class _BlockSpans(NamedTuple):
-    """Says when each block of updates happened, so that blocks can be ordered by real time.
+    """Holds the two times that decide whether one block of updates must come before another.
 
-    A block is a write with the cas operations that built on it, such as write(1), cas(1, 2), cas(2, 3). No other update
-    can come between them, so one block lies entirely before or entirely after another.
+    A block is a chain such as write(1), cas(1, 2), cas(2, 3). No other update can come between its updates, so one
+    block lies entirely before or entirely after another.
 
-    `ends[i]` is the event index by which the first update of block i, its write, had certainly taken effect.
-    `starts[i]` is the latest event index at which an update of block i was invoked. If `ends[a] < starts[b]`, one
-    update of block a precedes one update of block b, so all of block a must come before block b.
+    Block a must come before block b if any update of a ended before any update of b started. So only the earliest end
+    and the latest start in each block matter, and the test is `ends[a] < starts[b]`.
     """
 
+    # For each block of updates, the event index by which its first update had certainly taken effect.
     ends: Int64Array
+    # For each block of updates, the event index of its latest invocation.
     starts: Int64Array
 
 
@@ -80,18 +76,20 @@ class _Versions(NamedTuple):
     """
 
     # The next four arrays have one entry per operation, plus a last one for the register's initial value.
-    is_version: BoolArray  # True for the initial value, and for each update that is known to have taken effect.
-    # A write and the cas operations that built on it share one block number. The initial value is in block 0.
+    # True if the operation is an update that is known to have taken effect. The initial value's entry is also True.
+    is_version: BoolArray
+    # The updates of a chain such as write(1), cas(1, 2), cas(2, 3) form a block, and have the same number here. The
+    # register's initial value belongs to block 0.
     block: Int64Array
     index_in_block: Int64Array
-    end: Int64Array  # the position by which the version had certainly taken effect
+    end: Int64Array  # The event index by which the update had certainly taken effect.
     # Maps a register value to the index of the update that wrote it. Only values that were observed have a valid entry.
     by_state: Int64Array
-    # The next two fields have one entry per block (a write and the cas operations that built on it).
+    # The next two fields have one entry per block, which is a chain of updates such as write(1), cas(1, 2).
     spans: _BlockSpans
-    # The index of each block in a list of all blocks sorted by time. This is a first guess at the order of the writes.
+    # A first guess at the order of the writes, based on their times. The entry of a block is its place in that order.
     rank: Int64Array
-    # True if the writes and cas operations have an order that respects real time, even if some reads were stale.
+    # True if the updates alone have a legal order that respects real time. Stale reads do not make this False.
     respects_real_time: bool
 
 
@@ -134,8 +132,9 @@ def check_register_session_guarantees(
     if register is None:
         return make_all_guarantees_undecided("some operation is not a plain read, write or cas"), None
     ops = register.ops
-    # The call below works out which indeterminate updates took effect. It would reject some real-time violations.
-    # Those must not stop this analysis, so it is given a copy in which every operation began at time 0.
+    # Work out which indeterminate updates took effect. Normally this step rejects a history in which a value was read
+    # before its write was invoked. The analysis must go on even then, so all invocation times are set to 0 for this
+    # step.
     resolved = resolve_info_ops.resolve_indeterminate_operations(
         ops._replace(rows=np.arange(len(ops.rows)), invoked=np.zeros_like(ops.invoked))
     )
@@ -184,9 +183,10 @@ def _to_column(numbers: Sequence[int | None]) -> Int64Array:
 
 
 def _describe_ambiguous_value(register: _RegisterHistory, resolved: ProblemArrays) -> str | None:
-    """Returns a message if the order of a register's values cannot be reconstructed, and None otherwise.
+    """Explains why the order of a register's values cannot be reconstructed, or returns None if it can.
 
-    That happens if a value was read but not written exactly once, or if two cas operations replaced the same value.
+    There are three possible reasons. A read returned a value that nobody wrote. A read returned a value that was
+    written more than once. Or two cas operations replaced the same value.
     """
     writer_counts = np.bincount(resolved.produces[resolved.produces != NONE], minlength=resolved.state_count)
     writer_counts[resolved.initial_state] += 1
@@ -218,7 +218,8 @@ def _build_versions(ops: ProblemArrays, resolved: ProblemArrays, blocks: unique_
 
     block = np.zeros(initial + 1, np.int64)
     index_in_block = np.zeros(initial + 1, np.int64)
-    roots = resolved.rows[blocks.roots]  # The plain writes, each of which starts a chain of cas operations.
+    # The unconditional writes. Each starts a block, which is a chain such as write(1), cas(1, 2), cas(2, 3).
+    roots = resolved.rows[blocks.roots]
     block[roots] = np.arange(1, len(roots) + 1)
     cas_ops = updates[ops.requires[updates] != NONE]
     block[cas_ops] = blocks.block[ops.requires[cas_ops]]
@@ -228,8 +229,8 @@ def _build_versions(ops: ProblemArrays, resolved: ProblemArrays, blocks: unique_
     by_state[ops.produces[updates]] = updates
     by_state[ops.initial_state] = initial
 
-    # An update had certainly taken effect once it returned, or once an operation that saw its value returned.
-    # `end` is the earlier of these two positions.
+    # Find the event index by which each update must have taken effect, and store it in `end`. That is the update's own
+    # return, or the return of the first operation that saw its value, whichever comes first.
     observers = np.flatnonzero((ops.requires != NONE) & (ops.returned != NEVER))
     first_observed = np.full(ops.state_count, NEVER, np.int64)
     np.minimum.at(first_observed, ops.requires[observers], ops.returned[observers])
@@ -254,21 +255,24 @@ def _build_versions(ops: ProblemArrays, resolved: ProblemArrays, blocks: unique_
 def _tighten_effect_deadlines(
     ops: ProblemArrays, updates: Int64Array, block: Int64Array, end: Int64Array
 ) -> tuple[Int64Array, bool]:
-    """Computes the position by which each update had certainly taken effect, using the cas operations that built on it.
+    """Narrows down when each update took effect, using the cas operations that followed it.
 
-    For example, if cas(1, 2) had taken effect by event 10, then so had write(1). `updates` must be sorted by cas chain
-    (`block`), and in chain order within each.
+    For example, if cas(1, 2) took effect by event 10, then write(1) did too. Such updates form a chain, and `block`
+    holds the number of each update's chain. `updates` must be sorted by chain, and be in order within each chain.
 
-    Returns the new deadlines, and whether all chains respect real time. A chain violates real time if an update had
-    taken effect before its own invocation, or before the invocation of an earlier update of the chain.
+    Returns the improved values of `end`, the event index by which each update took effect. Also returns False if the
+    order of some chain contradicts real time, and True otherwise.
     """
-    # A running maximum or minimum is needed within each cas chain, but NumPy computes one only over a whole array.
-    # So each chain's numbers are shifted above those of the previous chain, which keeps the chains from mixing.
+    # The code below needs a running maximum or minimum of event indices, separately for each chain of cas operations.
+    # NumPy computes these only over a whole array. So add a growing offset to each chain's indices, to keep the ranges
+    # of different chains from overlapping.
     limit = 2 + int(max(ops.invoked.max(initial=0), ops.returned[ops.returned != NEVER].max(initial=0)))
     offset = block[updates] * limit
     latest_invocation = np.maximum.accumulate(ops.invoked[updates] + offset) - offset
+    # An update cannot take effect before it is invoked, nor before the updates that it builds on are invoked.
     is_consistent = not (end[updates] < latest_invocation).any()
-    # Adding an offset to NEVER would break that separation, so a number just above all real positions replaces it.
+    # NEVER is so large that it would spill into the offset ranges of other chains of cas operations. So replace it with
+    # a number just above all real event indices.
     stand_in_for_never = limit - 1
     shifted_ends = np.minimum(end[updates], stand_in_for_never) + offset
     tightened = np.minimum.accumulate(shifted_ends[::-1])[::-1] - offset
@@ -278,14 +282,15 @@ def _tighten_effect_deadlines(
 def _can_order_blocks(spans: _BlockSpans, rank: Int64Array, edges: Int64Array) -> bool:
     """Checks whether the register's writes have an order that respects both real time and the constraints in `edges`.
 
-    A write and the cas operations that built on it stay together, as one block. A row (a, b) of `edges` demands that
-    block a comes before block b.
+    The units to order are blocks: chains such as write(1), cas(1, 2) that must stay together. A row (a, b) of `edges`
+    demands that block a comes before block b.
 
-    `rank` is a guess at the order. Where the guess satisfies all constraints, nothing more is needed. Only the
-    stretches in which it violates one are sorted topologically; the module's docstring explains why that is enough.
+    `rank` is a guess at the order, which is right for a linearizable history. To save time, only the parts of the
+    history where the guess breaks a constraint are sorted topologically.
     """
     backward_edges = edges[rank[edges[:, 0]] > rank[edges[:, 1]]]
-    # Find each block that `rank` places too early: before some block that had taken effect before it started.
+    # Find where the guessed order, `rank`, contradicts real time. That is the case if it puts a write A before a write
+    # B, although B had already taken effect when A was invoked.
     by_end = np.argsort(spans.ends, kind="stable")
     running_max_rank = np.concatenate([[-1], np.maximum.accumulate(rank[by_end])])
     max_predecessor_rank = running_max_rank[np.searchsorted(spans.ends[by_end], spans.starts)]
@@ -293,6 +298,9 @@ def _can_order_blocks(spans: _BlockSpans, rank: Int64Array, edges: Int64Array) -
     if not len(backward_edges) and not has_backward_time_edge.any():
         return True
 
+    # A constraint that the guessed order breaks points backwards, from a higher rank to a lower one. A cycle has to get
+    # from its highest rank back to its lowest, so each of its blocks lies within the range of such a backward
+    # constraint. Blocks outside all these ranges cannot be on a cycle, and are left out.
     range_starts = np.concatenate([rank[backward_edges[:, 1]], rank[has_backward_time_edge]])
     range_ends = np.concatenate([rank[backward_edges[:, 0]], max_predecessor_rank[has_backward_time_edge]])
     coverage_changes = np.zeros(len(rank) + 1, np.int64)
@@ -333,16 +341,23 @@ class _SessionAccesses:
     def check_guarantees(self) -> dict[str, GuaranteeResult]:
         """Checks the four session guarantees, and returns the result for each by name.
 
-        Each read or write is compared only with the closest relevant one in its session. That is enough, because the
-        order of the writes is transitive.
+        Only neighbors within a session are compared. For example, read-your-writes compares each read with the
+        session's latest write before it. That is enough, because the order of the writes is transitive.
+
+        A register cannot violate writes-follow-reads. A value that was read before a write began comes first in real
+        time anyway.
         """
         reads = np.flatnonzero(~self._is_write)
         writes = np.flatnonzero(self._is_write)
         previous_write = np.maximum.accumulate(np.where(self._is_write, np.arange(len(self._op_index)), -1))[reads]
         next_write = np.append(writes, -1)[np.searchsorted(writes, reads)]
         spans = self._versions.spans
-        # The guarantee "monotonic writes" concerns only each session's own order of writes, and not real time.
-        # So it is checked with time bounds under which all writes overlap, and only the initial value comes first.
+        # Check "monotonic writes" without real time, because real time alone would already force a session's writes
+        # into order. So pretend that all writes are concurrent, and that only the initial value comes first. Cas
+        # operations can then still reveal that a session's writes took effect out of order.
+        #
+        # If a client reads another client's second write and then its first, that violates only "monotonic reads". The
+        # second read may have come from a replica that had only the first write.
         is_initial = np.arange(len(spans.ends)) == 0
         timeless_spans = _BlockSpans(
             ends=np.where(is_initial, BEFORE_ALL - 1, NEVER), starts=np.where(is_initial, BEFORE_ALL - 1, BEFORE_ALL)
@@ -420,7 +435,8 @@ def _find_stale_reads(register: _RegisterHistory, versions: _Versions, before_po
     """
     ops, metadata = register.ops, register.metadata
     updates = np.flatnonzero(versions.is_version[: len(ops.rows)])
-    # `updates[earliest_from[i]]` is the update in `updates[i:]` that was first to have certainly taken effect.
+    # Each update has a time by which it must have taken effect, `versions.end`. `earliest_from[i]` is the index of the
+    # update with the earliest such time, among the updates from index i on.
     earliest_from = len(updates) - 1 - _running_argmin(versions.end[updates][::-1])[::-1]
 
     # A value is certainly overwritten by any update that began after the value had been written.
@@ -460,7 +476,7 @@ def _measure_stale_reads(
     initial = len(ops.rows)
     updates = np.flatnonzero(versions.is_version[:initial])
     update_starts, update_ends = ops.invoked[updates], versions.end[updates]
-    # For the upper bound on staleness, assume the worst: every indeterminate update took effect, even an unseen one.
+    # For the upper bound on staleness, assume that every indeterminate update took effect, even if nothing read it.
     candidates = np.flatnonzero(ops.produces != NONE)
     candidate_starts = ops.invoked[candidates]
     candidate_ends = np.where(versions.is_version[candidates], versions.end[candidates], NEVER)
@@ -475,8 +491,9 @@ def _measure_stale_reads(
         is_possibly_missed = (
             (candidate_starts < (op.returned or 0)) & (candidate_ends >= written_at) & (candidate_starts != written_at)
         )
-        # Find the earliest moment at which the value that was read can have been overwritten.
-        # By then, both its own write and the first update that the read may have missed must have been invoked.
+        # For the upper bound on staleness, find the earliest time at which the read's value could have been
+        # overwritten. Two updates must have been invoked by then: the one that wrote the value, and one that could
+        # overwrite it.
         earliest = int(candidates[is_possibly_missed][0])
         if version != initial:
             earliest = max(earliest, version)

@@ -1,11 +1,11 @@
-"""Measures how stale reads were, as lower and upper bounds in time and in the number of missed updates.
+"""Measures how stale reads were, in time and in the number of missed updates.
 
-A read is stale if its value had certainly been replaced before the read began. That is the case if some update was
-invoked after the value had taken effect, and had itself taken effect before the read was invoked.
+A read is stale if its value had certainly been overwritten before the read began. For example, write(1) returns, then
+write(2) runs and returns, and then a read begins and returns 1.
 
-The exact age cannot be known, so there are two bounds. The lower bound runs from the last moment at which that update
-can have taken effect to the invocation of the read. The upper bound runs from the first moment at which any update can
-have replaced the value to the return of the read.
+Nobody knows exactly when an operation took effect, so the result is a range. In the example, the lower bound is the
+time from the return of write(2) to the start of the read. The upper bound is the time from the start of write(2) to the
+return of the read.
 
 This module finds the stale reads of lists. `register_guarantees.py` finds those of registers.
 """
@@ -62,7 +62,7 @@ class StaleReads(NamedTuple):
 
 
 class _EffectiveAppend(NamedTuple):
-    """An append that took effect. It had certainly done so by the position `end`, whose timestamp is `end_time`."""
+    """An append that is known to have taken effect, at the latest by the event index `end` and the time `end_time`."""
 
     invoked: int
     invoke_time: int | None
@@ -84,10 +84,10 @@ class _StaleListRead(NamedTuple):
 def find_stale_list_reads(operations: Sequence[Op], before_position: int = NEVER) -> StaleReads | None:
     """Finds the stale reads of a list. A read is stale if it lacks an element that was already acknowledged or read.
 
-    Only reads invoked before the event index `before_position` are considered. If the reads disagree on the order of
-    the elements, a read counts as stale only if its result is a prefix of another result.
+    Only reads invoked before the event index `before_position` are considered.
 
-    Returns None if the reads disagree and are too many to compare, or if an element was read before it was appended.
+    Returns None if staleness cannot be measured. That happens if an element was read before it was appended. It also
+    happens if the reads show conflicting orders of the elements, and there are too many reads to compare.
     """
     reads = [op for op in operations if op.f == "read" and op.type == OK]
     lists = {op.invoked: get_elements_returned_by_read(op) for op in reads}
@@ -135,7 +135,8 @@ def _find_stale_divergent_reads(
 ) -> list[_StaleListRead]:
     """Finds the stale reads of a list whose reads disagree on the order of the elements.
 
-    This is the slow case, because each read must be compared with all appends.
+    Here, a read counts as stale only if some other read returned a longer list that starts with the same elements. This
+    is the slow case, because each read must be compared with all appends.
     """
     prefixes = _find_proper_prefixes(set(lists.values()))
     earliest_end = min((append.end for append in appends), default=NEVER)
@@ -168,7 +169,8 @@ def _find_effective_appends(
 ) -> dict[Hashable, _EffectiveAppend]:
     """Returns the appends that certainly took effect, keyed by their element.
 
-    An append took effect if it was acknowledged or its element was read. Its `end` is the first of these two events.
+    An append took effect if it was acknowledged, or if a read returned its element. The field `end` of each result
+    records whichever happened first.
     """
     first_read: dict[Hashable, Op] = {}
     for op in sorted(reads, key=lambda read: -(read.returned or 0)):
@@ -197,10 +199,12 @@ def _measure_staleness(read: _StaleListRead, appends: Sequence[_EffectiveAppend]
     missing = [append for append in appends if append.element not in present]
     certain_count = sum(1 for append in missing if append.end < op.invoked)
     possibly_missed = [append for append in missing if append.invoked < _return_position(op)]
-    # For the upper bound on staleness, find the earliest moment at which the read's result can have become outdated.
-    # By then, the first append that it lacks had been invoked, and so had the last append that it contains.
-    # A contained append is ignored if it was invoked after a missing one had already taken effect.
-    # A result with the later append but without the earlier one shows lost data, which says nothing about delay.
+    # For the upper bound on staleness, find the earliest time at which the read's result could have become outdated.
+    # Two appends must have been invoked by then: the first one that the result lacks, and the last one that it
+    # contains.
+    #
+    # Ignore a contained append if it was invoked after a missing append had taken effect. A result with such a gap
+    # shows lost data rather than a delay.
     included = (append for append in appends if append.element in present and append.invoked < first_missed.end)
     earliest = min(possibly_missed, key=lambda append: append.invoked)
     newest_included = max(included, key=lambda append: append.invoked, default=None)
@@ -210,7 +214,10 @@ def _measure_staleness(read: _StaleListRead, appends: Sequence[_EffectiveAppend]
 
 
 def _find_earliest_append_per_suffix(appends: Sequence[_EffectiveAppend]) -> list[_EffectiveAppend]:
-    """Returns, for each i, the append in `appends[i:]` with the earliest deadline (`end`) for taking effect."""
+    """Returns, for each i, the append in `appends[i:]` that has the smallest `end`.
+
+    `end` is the event index by which the append is known to have taken effect.
+    """
     earliest = list(appends)
     for index in range(len(appends) - 2, -1, -1):
         if earliest[index + 1].end < earliest[index].end:

@@ -1,4 +1,4 @@
-"""Decides whether groups of register versions (blocks) have an order that respects real time and given constraints."""
+"""Decides whether a register's writes can be put in an order that respects both real time and extra constraints."""
 
 from __future__ import annotations
 
@@ -11,11 +11,8 @@ def can_order_version_blocks(ends: Sequence[int], starts: Sequence[int], edges: 
 
     Block a must precede block b if `ends[a] < starts[b]`, or if (a, b) is in `edges`.
 
-    This is a topological sort that never builds the real-time edges. It repeatedly removes a block that can be next.
-    Such a block has no incoming edge, and no other block ends before it starts.
-
-    So each round has only two candidates. One is the block that ends first. The other is the block that starts first
-    among those without incoming edges.
+    This is a topological sort that never builds the real-time edges. It repeatedly removes a block that has no incoming
+    edge, and that starts before any other block has ended.
     """
     in_degree = [0] * len(ends)
     successors: dict[int, list[int]] = {}
@@ -23,9 +20,9 @@ def can_order_version_blocks(ends: Sequence[int], starts: Sequence[int], edges: 
         if source != target:
             in_degree[target] += 1
             successors.setdefault(source, []).append(target)
-    # A block that has been placed in the order stays in the stack and the heap below, and is skipped when it comes up.
+    # Entries are not deleted from `by_end` and `ready` when they are placed in the order. They are skipped later.
     by_end = sorted(range(len(ends)), key=ends.__getitem__, reverse=True)  # a stack, with the earliest end on top
-    # The blocks that no edge forces to wait for another block, as a heap with the earliest start on top.
+    # A heap of the groups of writes (blocks) that have no incoming edge, with the earliest start on top.
     ready = [(starts[block], block) for block in by_end if not in_degree[block]]
     heapify(ready)
     is_removed = [False] * len(ends)
@@ -37,6 +34,8 @@ def can_order_version_blocks(ends: Sequence[int], starts: Sequence[int], edges: 
             by_end.pop()
         while ready and is_removed[ready[0][1]]:
             heappop(ready)
+        # Only two blocks need to be tried next. One is the block that ends first. Any other block must start before
+        # that end, so the best of them is the earliest to start among those without incoming edges.
         if ready and ready[0][1] != first_to_end and ready[0][0] <= ends[first_to_end]:
             chosen = ready[0][1]
             by_end.append(first_to_end)
