@@ -39,9 +39,10 @@ EXCEPTION_LINE = re.compile(r"(Caused by: )?[\w.$]+(Error|Exception)\b")
 
 
 class OutputSpan(msgspec.Struct, frozen=True):
-    """A byte range of a node's output file that should be scanned for errors.
+    """A byte range of a node's stdout or stderr file, which is scanned for errors that would indicate a bug.
 
-    A single process wrote the range, before any fault that could explain its errors.
+    All output in the range comes from one process. If a fault gave that process a reason to log errors, the range ends
+    where the fault began.
     """
 
     path: Path
@@ -59,9 +60,9 @@ class NodeOutput:
         self._earlier_spans: list[OutputSpan] = []
         # The following attributes describe the node's current process.
         self._start_offsets = {STDERR: 0, STDOUT: 0}
-        # Some faults, such as disk errors, make a correct node log errors, so its output after such a fault is not
-        # scanned. This dict maps each such fault to the sizes that the output files had when it began, earliest fault
-        # first.
+        # Maps a fault's id to the sizes that the output files had when the fault began. Only faults that make even a
+        # correct node log errors, such as a disk error, are listed. Output after the earliest one is not scanned for
+        # bugs.
         self._excused_offsets_by_fault: dict[str, dict[str, int]] = {}
         self._has_served = False
 
@@ -77,22 +78,26 @@ class NodeOutput:
         self._has_served = True
 
     def excuse_errors(self, fault_id: str) -> None:
-        """Ignores all errors that the current process logs from now on, because a fault may have caused them.
+        """Stops treating the node's logged errors as bugs, because the given fault may cause such errors.
 
-        That lasts until the process exits, since a process may notice a fault long after the fault has ended.
+        This lasts until the node's process exits, because a process may notice a fault long after the fault has ended.
         """
         with self._lock:
             self._excused_offsets_by_fault.setdefault(fault_id, self._read_file_sizes())
 
     def withdraw_excuse(self, fault_id: str) -> None:
-        """Undoes `excuse_errors` for a fault that turned out not to affect the node, so logged errors count again."""
+        """Treats the node's logged errors as bugs again, because the fault turned out not to affect the node.
+
+        This undoes the call of `excuse_errors` for that fault.
+        """
         with self._lock:
             self._excused_offsets_by_fault.pop(fault_id, None)
 
     def unexcused_spans(self) -> list[OutputSpan]:
         """Returns the byte ranges of the node's output in which a logged error would indicate a bug.
 
-        Leaves out what a process wrote after a fault, such as a disk error, that makes even a correct node log errors.
+        Some faults, such as disk errors, make even a correct node log errors. So anything that a process wrote after
+        such a fault is left out.
         """
         with self._lock:
             return self._earlier_spans + self._unexcused_spans_of_current_process(self._read_file_sizes())

@@ -15,13 +15,14 @@ from dataclasses import dataclass
 class LogPattern:
     """Describes how to find one kind of error report in a log."""
 
-    # The scanner first searches for this literal part of the report's first line, because that is fast.
+    # A fixed string from the first line of the error. Logs are searched for this string first, because that is faster
+    # than running the regex.
     marker: bytes
     # `report` matches the error's whole text, such as a panic with its stack trace, from the start of its first line.
     # If the regex has a group named `error`, that group is the error message. Otherwise, the first line is.
     report: re.Pattern[str]
-    # `frame` extracts the function or file in which the error occurred from the stack trace. It is searched for from
-    # the first line that `report` has matched, or from the start of that regex's group `stack` if it has one.
+    # The regex `frame` finds the function or file name in the error's stack trace. The search starts at the error's
+    # first line. If the regex `report` has a group named `stack`, the search starts at that group instead.
     frame: re.Pattern[str] | None
     # `may_be_deliberate` is true if this kind of crash is not always a bug. For example, a program may abort on purpose
     # because it cannot start, or because it expects a supervisor to restart it.

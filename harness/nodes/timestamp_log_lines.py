@@ -39,7 +39,8 @@ PERIODIC_SEARCH_INTERVAL_NS = 2 * SECOND
 # Searching for new log files is slow if a store creates a file for each write. To limit the cost, the pause after a
 # search is this many times the search's duration.
 SEARCH_PAUSE_FACTOR = 500
-# The wait between searches for log files is capped, because a busy machine makes a search seem slow.
+# The longer a search for new log files takes, the longer the pause before the next search. The pause is capped, because
+# on a busy machine one slow search could otherwise delay the next for too long.
 MAX_SEARCH_PAUSE_NS = 2 * SECOND
 
 
@@ -110,7 +111,10 @@ def _find_logs_in_data_folder(data_folder: Path) -> Iterator[Path]:
 
 
 def _read_size_samples(node_folder: Path) -> dict[str, list[LogSizeSample]]:
-    """Returns the recorded samples of each of a node's logs. Damaged lines of the record are skipped."""
+    """Returns, for each log file of a node, the sizes that were recorded during the run and their times.
+
+    Corrupt lines in the file of recorded sizes are skipped.
+    """
     samples_by_log: dict[str, list[LogSizeSample]] = {}
     with suppress(OSError):
         for line in (node_folder / LOG_TIMES_FILE).read_bytes().splitlines():
@@ -144,9 +148,10 @@ class LogTimeIndex:
 
 
 def read_timestamped_lines(node_folder: Path, since_ns: int, until_ns: int) -> Iterator[tuple[int, str, str]]:
-    """Yields the time, the log's name and the text of each line that a node logged in a period of the cluster's clock.
+    """Yields (time, log name, text) for each line that a node logged between `since_ns` and `until_ns`.
 
-    Lines that were written after the recording ended have no time, and are skipped.
+    A line's time comes from watching its log file grow. Lines that were written after the harness stopped watching have
+    no time, and are skipped.
     """
     for log, samples in _read_size_samples(node_folder).items():
         for end_offset, text in _read_lines_with_offsets(node_folder / log):
@@ -168,7 +173,8 @@ def _read_lines_with_offsets(log_path: Path) -> Iterator[tuple[int, str]]:
     if b"\0" in content[:BINARY_CHECK_BYTES]:
         return
     end_offset = 0
-    # The split parts alternate between text and the number of bytes that were left out after that text.
+    # A marker in the log says how many bytes were cut out at that place. Splitting at the markers gives a list of the
+    # form [text, byte count, text, ...].
     for index, part in enumerate(TRUNCATION_MARKER.split(content)):
         if index % 2:
             end_offset += int(part)
