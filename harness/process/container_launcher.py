@@ -1,18 +1,21 @@
-"""The first process in a node's container: acts as its init, intercepts its file system calls, and switches its user.
+"""The first process in a node's container. It acts as init, and starts the store's program.
 
     python container_launcher.py SOCKET USER LD_PRELOAD FOLDER... -- PROGRAM ARGUMENTS...
 
-SOCKET leads to the disk daemon. USER runs the program and becomes the owner of each FOLDER. LD_PRELOAD is the value of
-that variable for the program. Each of these three arguments may be empty.
+- SOCKET is the socket of the daemon that intercepts the program's file system calls.
+- USER is the user who runs the program and becomes the owner of each FOLDER.
+- LD_PRELOAD is the value of that environment variable for the program.
 
-The image may hold nothing but a static program, so this module runs on a copy of the host's Python
-(`harness/containers/portable_python.py`). That copy lacks any module that is first imported inside a function.
+SOCKET, USER and LD_PRELOAD may each be empty.
 """
 
+# Keep all imports at the top of the file. The image may have no Python, so this script runs on a reduced copy of the
+# host's Python (`harness/containers/portable_python.py`). That copy omits modules that are only imported inside
+# functions.
 import os
 import sys
 
-# Importing `collections.abc` would delay every start of a node, while `os` has already loaded its private twin.
+# `_collections_abc` is used instead of `collections.abc` so that nodes start faster: `os` has already loaded it.
 from _collections_abc import Sequence
 
 from splitbrain.harness.process import node_init_process, seccomp_launcher, setuid
@@ -22,9 +25,10 @@ NOBODY_ID = 65534
 
 
 def read_account_file(path: str, field_count: int) -> list[list[str]]:
-    """Returns the entries of /etc/passwd or /etc/group, or none if the image lacks the file.
+    """Parses /etc/passwd or /etc/group. Returns [] if the container image lacks the file.
 
-    The modules `pwd` and `grp` would make the host's C library load the image's plugins, which may not fit it.
+    Python's `pwd` and `grp` modules are avoided. They would load the image's NSS libraries, which may be incompatible
+    with the host's C library that this script runs on.
     """
     try:
         with open(path, encoding="utf-8", errors="surrogateescape") as file:

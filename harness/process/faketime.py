@@ -1,13 +1,15 @@
 """Skews the clocks of a running process, whatever its language: a clock can run at another rate, jump or stand still.
 
-Programs read the time without a system call, through functions that the kernel maps into their memory; see vdso(7).
-This module patches those functions through /proc/PID/mem, so that they jump to the code of `clock.c`. That code reads
-the kernel's clock and applies a skew. No privileges are needed beyond the permission to trace the process.
+Programs read the time through functions that the kernel maps into their memory; see vdso(7). This module patches those
+functions through /proc/PID/mem, so that they jump to the code of `clock.c`. That code reads the kernel's clock and
+applies a skew. Patching needs only the permission to trace the process.
 
-The kernel's timers keep running at the true rate. A timer with an absolute deadline therefore fires late by as much as
-the clock is ahead, so the monotonic clock must never be far from the true time. A restarted program has true clocks.
+Limits:
 
-CLOCK_BOOTTIME and CLOCK_MONOTONIC_RAW are never skewed. The built-in store timestamps its events with CLOCK_BOOTTIME.
+- The kernel's timers are not skewed. If a clock is one second ahead, a timer with an absolute deadline fires one second
+  late. So the monotonic clock must stay close to the true time.
+- A restarted program has the true time again.
+- CLOCK_BOOTTIME and CLOCK_MONOTONIC_RAW are never skewed. The built-in store uses CLOCK_BOOTTIME for its events.
 """
 
 from __future__ import annotations
@@ -78,10 +80,10 @@ class ClockBusyError(HostError):
 
 
 def pause_before_retry(failed_attempts: int) -> None:
-    """Lets a resumed process run after a `ClockBusyError`, a little longer each time.
+    """Sleeps before the next attempt to change a process's clock. Each failed attempt makes the sleep longer.
 
-    On a busy machine, a thread may wait long for a processor. If its process is stopped again before that, the thread
-    is still at the same instruction inside the clock function.
+    An attempt fails if a thread is in the middle of reading the clock. The sleep lets that thread finish. On a busy
+    machine the thread may wait long for a CPU, so a short sleep may not be enough.
     """
     time.sleep(failed_attempts * RETRY_PAUSE_STEP_SECONDS)
 
@@ -105,14 +107,17 @@ NO_SKEW = ClockSkew(0, 0, TRUE_RATE)
 
 
 class PendingReading(NamedTuple):
-    """Holds the arguments of a clock_gettime(2) whose result a stopped thread has not used yet."""
+    """A clock_gettime(2) call that a thread was making when its process was stopped.
+
+    The thread has not used the result yet, so the result can still be overwritten at `timespec_address`.
+    """
 
     clock_id: int
     timespec_address: int
 
 
 class ProcessClocks:
-    """Controls the clocks of one process. The process must be stopped for as long as this object is used."""
+    """Controls the clocks of one process. The caller must keep the process paused with SIGSTOP meanwhile."""
 
     def __init__(self, pid: int) -> None:
         """Patches the vDSO of the process, unless it is patched already. Raises `HostError`."""
@@ -137,7 +142,10 @@ class ProcessClocks:
             raise HostError(f"the clocks of process {pid} cannot be replaced: {error.strerror or error}") from error
 
     def _await_stopped_threads(self) -> dict[Path, int]:
-        """Waits until SIGSTOP has reached all threads, and returns the program counter for each one's /proc folder."""
+        """Waits until SIGSTOP has paused all threads of the process, and returns their program counters.
+
+        The keys of the result are the threads' folders, /proc/PID/task/TID.
+        """
         for _ in range(MAX_STOP_POLLS):
             program_counters = {task: _read_program_counter(task) for task in Path(f"/proc/{self._pid}/task").iterdir()}
             if THREAD_RUNNING not in program_counters.values():
@@ -166,11 +174,11 @@ class ProcessClocks:
             self._write_memory(vdso_start + symbol_offsets[symbol], JMP_REL32_OPCODE + struct.pack("<i", distance))
 
     def _set_aside_readers_in_syscall(self) -> None:
-        """Finds the threads that have stopped in the injected code's system call. They do not prevent a change.
+        """Lets the fake clock be changed even though some threads were paused inside clock_gettime(2).
 
-        In a process whose threads spin on the clock, some thread is nearly always there. Such a thread has fetched the
-        true time and not yet applied the skew. A new skew could turn that old reading into a time before one that the
-        process has seen, so `_write_skew` replaces the reading with a fresh one.
+        Normally, the clock is not changed while a thread is reading it. But in a process that polls the clock in a
+        loop, some thread is nearly always in this system call. This method remembers these calls, so that their results
+        can be corrected.
         """
         for task, address in list(self._program_counter_by_reader.items()):
             if address != self._code_address + AFTER_SYSCALL_OFFSET:
@@ -180,11 +188,13 @@ class ProcessClocks:
                 continue
             del self._program_counter_by_reader[task]
             reading = PendingReading(int(fields[1], 16), int(fields[2], 16))
+            # The thread has fetched the true time, but has not applied the skew yet. Applying a new skew to that old
+            # value could make time go backwards. So `_write_skew` will overwrite the value with the current time.
             if reading.clock_id in SKEWED_CLOCKS:
                 self._pending_readings.append(reading)
 
     def _require_no_clock_readers(self, allowed_address: int | None = None) -> None:
-        """Raises `ClockBusyError` if a thread is reading a clock right now, so that changing the skew is unsafe."""
+        """Raises `ClockBusyError` if a thread is reading a clock right now, because a change would then be unsafe."""
         if set(self._program_counter_by_reader.values()) - {allowed_address}:
             raise ClockBusyError(f"process {self._pid} is reading a clock")
 
@@ -235,10 +245,11 @@ class ProcessClocks:
         nanoseconds until the real time catches up. Call the method again after that time. A result of 0 means that the
         reset is complete.
         """
-        # The skew is normally changed only while no thread is in the middle of reading the clock. But if the fake clock
-        # is behind, timed waits return at once, so some thread may be reading it nearly all the time.
-        # So a thread is tolerated if it has fetched the real time and not yet applied the skew. That is safe only if
-        # the fake clock was never ahead. Otherwise the thread would see time go backwards.
+        # Normally, the clock is not reset while a thread is reading it. But a clock that is behind makes timed waits
+        # return at once, so some thread may be reading it nearly all the time.
+        #
+        # So allow threads that have fetched the true time but not yet applied the skew. Do this only if the fake clock
+        # was never ahead, because otherwise those threads could see time go backwards.
         allowed_address = None
         if self.read_skew(CLOCK_MONOTONIC).is_never_ahead:
             allowed_address = self._code_address + AFTER_SYSCALL_OFFSET

@@ -23,8 +23,10 @@ MAX_REPLY_BYTES = 4096
 class ForkServer:
     """Starts a fork server, the process from which daemons are forked, and sends calls to it.
 
-    Methods may be called from any thread, but this class must not start one. The linearizability checker forks its
-    workers from the harness, and does that only while the harness has a single thread.
+    Methods may be called from any thread.
+
+    This class must not create threads of its own. The reason is that the linearizability checker forks its worker
+    processes only if the harness has a single thread.
     """
 
     def __init__(self, error_log: IO[bytes]) -> None:
@@ -92,9 +94,11 @@ class SharedForkServer:
     def fork_daemon(self, module: str, control_fd: int, error_log: IO[bytes]) -> tuple[int, Callable[[], int | None]]:
         """Runs a module's `main` in a new process, with `control_fd` as its standard input. Raises `HostError`.
 
-        Returns the process id, and a function that fetches the daemon's exit status from the fork server. The caller
-        must call that function after it has read EOF from the daemon, because the fork server is kept running until
-        then. The function returns None if the fork server has died.
+        Returns the process id, and a function that waits for the process's exit status. That function returns None if
+        the fork server has died.
+
+        The caller must call the function once the process has closed its socket. Until that call, the fork server
+        cannot shut down.
         """
         with ExitStack() as stack:
             stack.enter_context(self.keep_alive())

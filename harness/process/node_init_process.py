@@ -2,26 +2,21 @@
 
     python -I -S node_init_process.py PROGRAM ARGUMENTS...
 
-Many stores daemonize: they leave their process group, their session and their parent, and their start script returns at
-once. This process is a subreaper (PR_SET_CHILD_SUBREAPER), so orphans become its children. A node therefore consists of
-exactly this process and its descendants (`tree.py`).
+Many stores daemonize: their start script returns at once, and leaves the server running in the background. This process
+is a subreaper (PR_SET_CHILD_SUBREAPER), so such a server becomes its child. A node therefore consists of exactly this
+process and its descendants (`tree.py`). SIGTERM is forwarded to all descendants.
 
-A node normally exits with its program. If the program exits with status 0 and leaves other processes running, this
-process renames itself to `PROGRAM_ENDED_NAME` and waits for them. It stops waiting on SIGHUP, which the harness sends
-if none of those processes accepts connections. SIGTERM is forwarded to all descendants.
-
-This file also runs in containers, so it imports only the standard library. Every start of a node waits for these
-imports, so it avoids `contextlib` and `signal`: together with `enum`, they would double the time. Local nodes usually
-skip the interpreter's start altogether (`run_in_forked_child.py`).
+Local nodes usually run this code in a forked child instead of a new interpreter (`run_in_forked_child.py`).
 """
 
+# This file also runs in containers, so it may import only the standard library. It avoids `contextlib`, `signal` and
+# `enum`, because they would double the import time at every start of a node.
 import _signal as signal  # type: ignore[import-not-found]
 import ctypes
 import os
 import sys
 
-# This script must start fast. Importing `collections.abc` would take time, while its private twin `_collections_abc`
-# has already been loaded by `os`.
+# `_collections_abc` is used instead of `collections.abc` so that nodes start faster: `os` has already loaded it.
 from _collections_abc import Callable, Sequence
 
 # These options of prctl(2) are from linux/prctl.h.
@@ -136,8 +131,10 @@ def stop_waiting_for_children(_signal_number: int, _frame: object) -> None:
 def await_node_exit(program_pid: int) -> int:
     """Waits until the node has exited. Returns the exit status of the last process that failed, or 0.
 
-    The node's program may have daemonized. So if it exits with status 0, or after SIGTERM, this function also waits for
-    its remaining processes.
+    A node normally ends when its main program exits. In two cases, its other processes are awaited too:
+
+    - The program has exited with status 0, so it may have left a daemon running.
+    - The node is shutting down after SIGTERM.
     """
     exited_pid, wait_status = os.wait()
     while exited_pid != program_pid:
@@ -145,6 +142,8 @@ def await_node_exit(program_pid: int) -> int:
     is_terminating = signal.getsignal(signal.SIGTERM) == signal.SIG_IGN
     if not wait_status or is_terminating:
         with Suppress(ChildProcessError):
+            # The new process name shows the harness that the main program has ended. If none of the remaining processes
+            # accepts connections, the harness sends SIGHUP to end this wait.
             signal.signal(signal.SIGHUP, stop_waiting_for_children)
             _libc.prctl(PR_SET_NAME, PROGRAM_ENDED_NAME.encode())
             while True:
@@ -181,8 +180,8 @@ def exit_with_node_status(exit_status: int) -> None:
     with Suppress(OSError):
         signal.signal(signal_number, signal.SIG_DFL)
     os.kill(os.getpid(), signal_number)
-    # This line is reached only as PID 1 of a container, which the kernel protects from its own signals. The exit status
-    # 128 + N is the shell's convention for death by signal N.
+    # The kill above has no effect if this process is PID 1 of a container, because the kernel does not let PID 1 kill
+    # itself. So exit with 128 + N instead, which is how shells report death by signal N.
     os._exit(128 + signal_number)
 
 

@@ -54,8 +54,8 @@ class RpcReply(msgspec.Struct):
     call_id: int
     result: Any = None
     error: str | None = None
-    # A result that is a process id goes here. It is sent as SCM_CREDENTIALS, so that the kernel translates it from the
-    # daemon's PID namespace into that of the harness.
+    # If a call returns a process id, the id is stored here instead of in `result`. This field is sent as
+    # SCM_CREDENTIALS, so that the kernel translates the id into the harness's PID namespace.
     result_pid: int | None = None
 
 

@@ -71,7 +71,7 @@ def enter_netns_and_chdir(netns_path: str, environment: Mapping[bytes, bytes], f
     Raises `OSError`.
     """
     enter_netns(netns_path)
-    # Root keeps its capabilities, as it would across execve(2).
+    # Drop all capabilities, unless the process runs as root. This imitates execve(2), which a forked child skips.
     if os.geteuid():
         header = ctypes.create_string_buffer(struct.pack("=Ii", _LINUX_CAPABILITY_VERSION_3, 0))
         check_libc_result(_libc.capset(header, NO_CAPABILITIES))
@@ -84,14 +84,14 @@ def enter_netns_and_chdir(netns_path: str, environment: Mapping[bytes, bytes], f
 def start_forked_child(main: MainFunction, stdio_fds: Sequence[int], prepare: Callable[[], None] = lambda: None) -> int:
     """Forks, and runs `main` in the child in a new session. Returns the child's pid.
 
-    Raises `HostError` if `prepare` fails in the child.
-
-    Only the main thread may call this function. All other threads vanish in the child, so their sockets would be
-    garbage collected there. That would close file descriptors whose numbers the child has already reused.
+    Raises `HostError` if `prepare` fails in the child. Only the main thread may call this function.
     """
     read_fd, write_fd = os.pipe()
     with open(read_fd, "rb", buffering=0) as error_reader:
         with open(write_fd, "wb", buffering=0) as error_writer:
+            # Only the forking thread survives in the child, so Python garbage collects the other threads' socket
+            # objects there. Each one closes its file descriptor number, which the child may be using for another file
+            # by then. That is why only the main thread may fork.
             pid = os.fork()
             if not pid:
                 try:

@@ -78,13 +78,12 @@ SYNC_SYSCALLS: dict[str, FlagCondition | None] = {
     "open": FlagCondition(1, O_DSYNC),
     "openat": FlagCondition(2, O_DSYNC),
 }
-# These system calls create, rename, delete or resize files. A fault can crash a node at any of them.
-# write(2) is left out: the filter cannot tell files from sockets, so intercepting writes would be slow.
-# `SYNC_SYSCALLS` also has entries for open and openat, to catch O_DSYNC. When the two dicts are merged, the entries
-# here overwrite those, so they must include O_DSYNC too.
+# These system calls create, rename, delete or resize files. A fault can crash a node at any of them. write(2) is left
+# out because intercepting it would be slow: seccomp cannot tell writes to files from writes to sockets.
 FILE_CHANGE_SYSCALLS: dict[str, FlagCondition | None] = {
     **dict.fromkeys(("creat", "mkdir", "mkdirat", "link", "linkat", "rename", "renameat", "renameat2")),
     **dict.fromkeys(("unlink", "unlinkat", "rmdir", "truncate", "ftruncate", "fallocate")),
+    # O_DSYNC is repeated here because these two entries replace those of `SYNC_SYSCALLS` when both dicts are merged.
     "open": FlagCondition(1, os.O_CREAT | os.O_TRUNC | O_DSYNC),
     "openat": FlagCondition(2, os.O_CREAT | os.O_TRUNC | O_DSYNC),
 }
@@ -104,7 +103,10 @@ def _bpf_return(action: int) -> bytes:
 
 
 def build_bpf_filter(architecture: Architecture, syscalls: InterceptedSyscalls) -> bytes:
-    """Returns a BPF program that intercepts `syscalls`, and rejects io_uring and other architectures."""
+    """Returns a seccomp BPF program that intercepts `syscalls`.
+
+    The program also makes io_uring_setup(2) fail, and kills any process that was built for another CPU architecture.
+    """
     program = [
         _bpf_load_word(SECCOMP_DATA_ARCH_OFFSET),
         _bpf_jump(BPF_JEQ, architecture.audit_arch, skip_if_true=1),
@@ -160,11 +162,11 @@ class SystemCall(NamedTuple):
 
 
 def sigstop_after_syscall(call: SystemCall) -> None:
-    """Sends SIGSTOP to the thread that made an intercepted call, so that the process stops as the call returns.
+    """Pauses a process with SIGSTOP, right after the intercepted system call has returned.
 
-    The signal must go to that exact thread, or the thread could run on for a moment. Before Linux 5.19, the signal
-    interrupts the call, so the process stops before the call instead.
+    On Linux before 5.19, the process pauses before the call instead, because the signal interrupts the call.
     """
+    # Signal the calling thread itself. If another thread got the signal, the caller could run on for a moment.
     tkill_number = ARCHITECTURES[platform.machine()].syscall_numbers["tkill"]
     _libc.syscall(*map(ctypes.c_long, (tkill_number, call.thread_id, signal.SIGSTOP)))
 

@@ -45,7 +45,10 @@ def chown_data_and_output_files(account: Account, data_folders: Sequence[str]) -
 
 
 def switch_user(account: Account, data_folders: Sequence[str], environment: MutableMapping[str, str]) -> None:
-    """Gives the folders and this process to a user, and names that user in `environment`. Raises `OSError`."""
+    """Switches this process to another user, and makes that user the owner of the data folders. Raises `OSError`.
+
+    Also sets USER and LOGNAME in `environment`, and HOME if it was /root.
+    """
     chown_data_and_output_files(account, data_folders)
     if environment.get("HOME") == "/root":
         environment["HOME"] = account.home
