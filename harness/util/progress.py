@@ -30,7 +30,10 @@ class EscapingConsole(Console):
         return super().render_str(escape_for_terminal(text), **{**options, "emoji": False})
 
     def on_broken_pipe(self) -> None:
-        """Discards all further output. By default rich would exit with status 1, which means "violation" here."""
+        """Discards all further output once the pipe is closed.
+
+        By default, the `rich` library would exit with status 1, which Splitbrain uses to report a violation.
+        """
         self.quiet = True
 
 

@@ -41,7 +41,10 @@ def install_signal_handlers() -> None:
 
 
 def reset_interrupts_after_fork() -> None:
-    """Makes a forked child forget its parent's `defer_interrupts` blocks and its parent's pending interrupt."""
+    """Resets the Ctrl-C handling in a forked child, which must not inherit a postponed interrupt from its parent.
+
+    The child also stops postponing interrupts, even if it was forked inside `with defer_interrupts()`.
+    """
     _state.defer_depth = 0
     _state.is_pending = False
 
@@ -59,7 +62,11 @@ def _handle_stop_signal(signal_number: int, _frame: object) -> None:
 
 @contextlib.contextmanager
 def defer_interrupts() -> Iterator[None]:
-    """Postpones stop signals until the outermost such block ends, and then raises a single `KeyboardInterrupt`."""
+    """Postpones Ctrl-C and other stop signals during a `with` block.
+
+    If any such signal arrived, one `KeyboardInterrupt` is raised when the block ends. Nested blocks leave that to the
+    outermost one.
+    """
     _state.defer_depth += 1
     try:
         yield

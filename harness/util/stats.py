@@ -39,7 +39,8 @@ def wilson_interval(hits: int, tries: int) -> Estimate:
     margin = Z_95 * math.sqrt(rate * (1 - rate) / tries + Z_95**2 / (4 * tries**2))
     centre = rate + Z_95**2 / (2 * tries)
     scale = 1 + Z_95**2 / tries
-    # If no try or every try was a hit, the bound is exactly 0 or 1. The formula would give values such as 3e-17.
+    # The interval starts at exactly 0 if `hits` is 0, and ends at exactly 1 if `hits` equals `tries`. Rounding errors
+    # in the formula would give values such as 3e-17 instead.
     low = (centre - margin) / scale if hits else 0.0
     high = (centre + margin) / scale if hits < tries else 1.0
     return Estimate(rate, low, high)
@@ -76,14 +77,12 @@ def runs_needed_to_reproduce(failures: int, runs: int, miss_probability: float =
 
     The test has failed in `failures` of `runs` runs so far. The chance that all of the reruns pass is at most
     `miss_probability`.
-
-    A few runs give only a rough estimate of the failure rate, so this function uses Laplace's rule of succession: the
-    next run fails with probability (failures + 1) / (runs + 2). It multiplies the chances of one pass after another,
-    and updates the estimate after each, until the product is small enough.
     """
     assert 0 < failures <= runs, "the rate of a failure that never occurred is unknown"
     chance_of_only_passes = 1.0
     further_runs = 0
+    # A few runs give only a rough failure rate, so use Laplace's rule of succession: the next run fails with
+    # probability (failures + 1) / (runs + 2). Each iteration assumes one more passing run, which lowers that estimate.
     while chance_of_only_passes > miss_probability:
         chance_of_only_passes *= (runs - failures + 1 + further_runs) / (runs + 2 + further_runs)
         further_runs += 1

@@ -13,8 +13,8 @@ from splitbrain.checker.terminal_escaping import escape_controls
 # `_` and `]` are matched only where they could be markup, so that a name such as `read_round` is not escaped.
 MARKDOWN_MARKUP = re.compile(r"[\\`*<&|~]|(?<![^\W_])_|_(?![^\W_])|\](?=[(\[:])")
 
-# GitHub Actions treats output such as `::error::text` or `##[error]text` as a command. This pattern finds both.
-# The `rich` library escapes `[` with a backslash, which it removes again when printing. So `##\[error]` matches too.
+# GitHub Actions treats output such as `::error::text` or `##[error]text` as a command. This pattern finds both forms.
+# It also finds `##\[error]`, because the `rich` library removes the backslash when it prints the text.
 GITHUB_WORKFLOW_COMMAND = re.compile(r"^[^\S\n]*:(?=:[A-Za-z][\w-]*(?: .*)?::)|#(?=#\\*\[)", re.MULTILINE)
 
 PROPERTY_STATUS_LABELS = {True: "kept", False: "broken", None: "not seen"}

@@ -15,6 +15,10 @@ StructT = TypeVar("StructT", bound=msgspec.Struct)
 
 
 def prepare_for_threads(struct_type: type[StructT]) -> type[StructT]:
-    """Makes msgspec analyze the decorated struct type at import, before any thread can decode that type."""
+    """A class decorator that makes a msgspec struct safe to decode from several threads.
+
+    msgspec analyzes a struct type at its first use, and can crash if another thread uses the type meanwhile. So this
+    decorator triggers the analysis at import time.
+    """
     msgspec.json.Decoder(struct_type)
     return struct_type

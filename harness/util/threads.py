@@ -11,8 +11,8 @@ from typing import Any
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
 BARRIER_POLL_SECONDS = 0.01
-# Two processes that wait for each other at a barrier must continue at the same moment. The first to arrive needs time
-# to notice the second, so both continue this long after the second has arrived.
+# Two processes that meet at a barrier must continue at the same moment. Both wait for this delay, counted from the
+# second process's arrival. The delay gives the first process time to notice that arrival.
 BARRIER_RELEASE_DELAY_NS = 100 * MILLISECOND
 
 
