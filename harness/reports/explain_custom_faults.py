@@ -1,4 +1,4 @@
-"""Describes the custom fault that preceded a violation, in the words of its evidence."""
+"""Describes the user-defined faults that preceded a violation, using the details that each fault recorded."""
 
 from __future__ import annotations
 
@@ -14,10 +14,11 @@ MAX_DESCRIBED_FAULTS = 3
 
 
 def explain_custom_fault(run: RunFiles, missing_updates: Sequence[RecordedOperation], violation_ns: int) -> list[str]:
-    """Returns sentences about the custom faults that may have caused a violation.
+    """Returns sentences about the user-defined faults that may have caused a violation.
 
-    An update may be lost long before a read misses it. So these are the first faults between the last missing update
-    and the wrong response. If there are none, it is the last fault before that response.
+    A write can be lost long before a read notices the loss. So this function looks for faults that were active between
+    the last lost write and the wrong response, and describes the first few. If it finds none, it describes the last
+    fault before the wrong response.
     """
     earlier_faults = [
         fault

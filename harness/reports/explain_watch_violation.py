@@ -1,6 +1,7 @@
-"""Describes what a watch had been through when it broke a guarantee.
+"""Explains a violation by a watch (a stream of changes, as in etcd) by listing the faults while it was open.
 
-The usual explanations do not apply to a watch: it may lag behind, and a node that is cut off may keep serving it.
+Watches need their own explanation. For a read, "the node was partitioned" explains a stale result. But a watch is
+allowed to lag behind, and a partitioned node may keep serving it.
 """
 
 from __future__ import annotations
@@ -19,7 +20,10 @@ def is_watch_violation(run: RunFiles) -> bool:
 
 
 def explain_watch_violation(run: RunFiles, violating: RecordedOperation) -> list[str]:
-    """Returns sentences about the stream that `violating` read: when it was opened, and the faults since then."""
+    """Returns sentences that say when a watch was opened, and which faults happened while it was open.
+
+    `violating` is the operation in which the watch broke its guarantee.
+    """
     stream = _get_stream_name(violating)
     if stream is None:
         return []

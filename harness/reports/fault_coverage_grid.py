@@ -1,8 +1,12 @@
-"""Arranges the faults that have been tried on a store, and those that have not, into a grid for display.
+"""Builds the grid in a report that shows which faults have been tried on a store, and which have not.
 
-A crash point is a file system call at which a node can be crashed. Crash points are grouped by the node's phase, such
-as leader or restarting. Fault kinds are the variants of a fault type, such as the shapes of a partition, and are
-grouped by that type. In a store with roles, each role has its own crash points.
+The grid has two parts:
+
+- The variants of each fault type, such as the shapes of a partition. They are grouped by fault type.
+- The crash points, which are the file system calls at which a node can be crashed. They are grouped by what the node
+  was doing, such as leading or restarting.
+
+If a store has several kinds of node (roles), each role has its own crash points.
 """
 
 from __future__ import annotations
@@ -27,7 +31,7 @@ class TileState(StrEnum):
 
 
 class SearchDepth(StrEnum):
-    """A rough rating of how many of the possible faults and crash points have been tried on a store."""
+    """A rough rating of how many of the possible faults have been tried on a store."""
 
     BEGUN = "begun"  # Fewer than half of the possible faults or crash points have been tried.
     PARTIAL = "partial"
@@ -43,8 +47,7 @@ class Tile(msgspec.Struct, frozen=True):
     name: str
     state: TileState
     total_tries: int
-    # How often the run or campaign that the page is about has tried this fault. `total_tries` includes earlier runs
-    # too.
+    # How often this fault was tried in the run or campaign that is being reported. Earlier runs are not counted.
     recent_tries: int
 
 
@@ -57,7 +60,7 @@ class TileRow(msgspec.Struct, frozen=True):
 
     name: str
     tiles: list[Tile]
-    role: str = ""  # In a row of crash points, this is the role whose nodes make the calls.
+    role: str = ""  # If the row lists file system calls, this names the kind of node that makes them.
 
     @property
     def tried_count(self) -> int:
@@ -69,9 +72,10 @@ class TileRow(msgspec.Struct, frozen=True):
 
     @property
     def kinds_by_aim(self) -> dict[str, dict[str, Tile]]:
-        """Groups the variants of a fault type by the role or node that they are aimed at, and gives each a short label.
+        """Groups a fault type's variants by the middle part of their names, and labels each with the last part.
 
-        For example, `kill:cache:one` has the aim "cache" and the label "one". `kill:leader` has the aim "".
+        The middle part names a node or a group of nodes. For example, `kill:cache:one` goes into the group "cache" with
+        the label "one". `kill:leader` has no middle part, so it goes into the group "".
         """
         groups: dict[str, dict[str, Tile]] = {}
         for tile in self.tiles:
@@ -105,7 +109,11 @@ class CoverageMap(msgspec.Struct, frozen=True):
 
     @property
     def points_by_role(self) -> dict[str, CoverageMap]:
-        """Returns a copy of this map for each role, with only its crash points. Without roles, the key is ""."""
+        """Splits this coverage data by node role, such as "app" or "db".
+
+        Each role gets a copy that lists only the file system calls at which nodes of that role can be crashed. If the
+        store has no roles, the only key is "".
+        """
         return {
             role: msgspec.structs.replace(self, phases=[phase for phase in self.phases if phase.role == role])
             for role in dict.fromkeys(phase.role for phase in self.phases)
@@ -119,8 +127,8 @@ class CoverageMap(msgspec.Struct, frozen=True):
     def depth(self) -> SearchDepth:
         """Rates how thoroughly the store has been tested.
 
-        Two fractions are computed: that of the crash points tried, and that of the fault variants tried. The smaller
-        fraction decides, so that many tried crash points cannot hide untried faults.
+        The rating uses the lower of two percentages: the share of fault variants that were tried, and the share of file
+        system calls at which a crash was tried. So good coverage of one cannot hide poor coverage of the other.
         """
         shares = [count_tried_faults(tiles) / len(tiles) for tiles in (self.points, self.kinds) if tiles]
         share = min(shares, default=0.0)
@@ -132,10 +140,10 @@ class CoverageMap(msgspec.Struct, frozen=True):
 
     @property
     def point_table(self) -> dict[str, list[Tile | None]]:
-        """Returns a table of crash points, with a row per file system call and a column per phase of a node's life.
+        """Returns a table that shows at which file system calls a node has been crashed.
 
-        An entry is None if the call never occurred in that phase. The calls are sorted by path, so that all calls on
-        one file are adjacent.
+        Each row is a call. Each column is an activity of the node, such as restarting. A cell is None if the call never
+        occurred during that activity. Rows are sorted by file path, so that all calls on one file are adjacent.
         """
         tiles_by_phase = [{tile.name: tile for tile in phase.tiles} for phase in self.phases]
         calls = sorted({tile.name for tile in self.points}, key=lambda call: call.split(" ", 1)[::-1])

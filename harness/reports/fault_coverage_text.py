@@ -97,8 +97,8 @@ def _describe_tries(tiles: Sequence[Tile]) -> str:
 def _list_untried_names(coverage: CoverageMap) -> list[str]:
     """Lists the faults that no run has injected yet.
 
-    The list starts with the number of untried crash points. Wholly untried fault types follow, and then the untried
-    variants of the other types.
+    The order is: the number of file system calls at which no crash was tried, the fault types that were never tried,
+    and the untried variants of the remaining types.
     """
     untried_points = len(coverage.points) - count_tried_faults(coverage.points)
     names = []
@@ -116,7 +116,7 @@ def _list_untried_names(coverage: CoverageMap) -> list[str]:
 
 
 def _join_abbreviated_names(names: Sequence[str]) -> str:
-    # One name above the limit is still listed, because "and 1 more" would be no shorter than the name itself.
+    # Do not shorten a list that is only one name too long, because "and 1 more" would save no space.
     if len(names) <= MAX_LISTED_NAMES + 1:
         return ", ".join(names)
     return f"{', '.join(names[:MAX_LISTED_NAMES])} and {len(names) - MAX_LISTED_NAMES} more"

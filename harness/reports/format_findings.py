@@ -155,7 +155,8 @@ def split_explanation_into_short_lines(explanation: str) -> list[str]:
 
 def _summarize_invalid_history(finding: Finding) -> str:
     if finding.promise == WATCH_GUARANTEES:
-        # One run often breaks several of these rules, and the manual lists them by name.
+        # Name the specific watch guarantee that was broken. One run often breaks several, and the reader can look up
+        # each name in the manual.
         return f"safety: {finding.subject} is not as promised ({finding.rule})"
     if finding.promise not in {LINEARIZABLE, EVENTUAL}:
         return f"safety: {finding.subject} is not as promised ({finding.promise})"
@@ -165,7 +166,7 @@ def _summarize_invalid_history(finding: Finding) -> str:
 
 
 def _prefix_with_check(finding: Finding, evidence: str) -> str:
-    """Prefixes the text `evidence` with the check that produced the finding, such as `liveness:` or `safety: exit:`."""
+    """Prefixes the text `evidence` with the name of the failed check, such as `liveness:`."""
     fields = msgspec.structs.asdict(finding) | {"evidence": evidence}
     match finding.check:
         case Check.HISTORY if finding.is_broken_user_invariant:

@@ -33,7 +33,8 @@ class RecordedEvent(msgspec.Struct):
     error: Any = None
     attempts: list[dict[str, Any]] = []
     backoff_ns: int = msgspec.field(name="waited", default=0)
-    readonly: bool = False  # This marks a read of a user-defined workload, whose `f` may have any name.
+    # True for a read in a user-defined workload. The flag is needed because users can give their reads any name.
+    readonly: bool = False
 
 
 class RecordedOperation(msgspec.Struct):

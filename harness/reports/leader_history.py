@@ -1,4 +1,7 @@
-"""Reconstructs from a run's files which node was the leader at which time. Each role has its own leader."""
+"""Reconstructs from a run's files which node was the leader at which time.
+
+A store can have several groups of nodes (roles), such as shards. Each group has its own leader.
+"""
 
 from __future__ import annotations
 
@@ -41,10 +44,12 @@ def _ends_leadership(event: dict[str, Any], election: NodeInterval) -> bool:
 
 
 def list_latest_term_leader_intervals(run: RunFiles, role: str | None = None) -> list[NodeInterval]:
-    """Returns the intervals in which a node led the latest term of a role, or of any role.
+    """Returns the intervals in which each node was the current leader.
 
-    Each interval lasts from an election until the role's next election, or until the leader steps down or dies. The
-    role had no leader in the gaps between them.
+    An interval starts when a node wins an election. It ends at the next election, or when the leader steps down or
+    dies. There was no leader in the gaps between the intervals.
+
+    `role` selects one group of nodes with its own leader, such as a shard. None selects all groups.
     """
     step_down_ns = {(claim.node, claim.term): claim.end_ns for claim in list_claimed_leaderships(run)}
     leaders = []
@@ -56,12 +61,18 @@ def list_latest_term_leader_intervals(run: RunFiles, role: str | None = None) ->
 
 
 def find_latest_election(run: RunFiles, at_ns: int, role: str) -> NodeInterval | None:
-    """Returns the election with the highest term among those that had been won in a role by `at_ns`."""
+    """Returns the election with the highest term up to the time `at_ns`, or None if there was no election.
+
+    Only elections in the group of nodes named `role`, such as one shard, are considered.
+    """
     earlier_elections = [election for election in list_elections(run, role) if election.start_ns <= at_ns]
     return max(earlier_elections, key=lambda election: election.term, default=None)
 
 
 def find_latest_election_of_each_role(run: RunFiles, at_ns: int) -> dict[str, NodeInterval]:
-    """Returns the latest election of each role that has had one by `at_ns`. A store without roles has the role ""."""
+    """Returns the latest election up to the time `at_ns` for each group of nodes, such as each shard.
+
+    The keys are the names of the groups (roles). If the store has no such groups, the only key is "".
+    """
     roles = [role.name for role in run.roles] or [UNNAMED_ROLE]
     return {role: election for role in roles if (election := find_latest_election(run, at_ns, role))}

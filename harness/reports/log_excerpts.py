@@ -32,8 +32,8 @@ MIN_LINES_PER_NODE = 4
 MAX_LINE_LENGTH = 260
 LOG_TAIL_LINES = 15
 
-# The weights of the kinds of log line. A line's distance in time from the violation is divided by its weight, and the
-# lines with the smallest results are shown.
+# These weights say how informative each kind of log line is. A report prefers lines that are close in time to the
+# violation. The time difference is divided by the weight, so a line with a higher weight may be further away.
 WRITTEN_VALUE_WEIGHT = 1000.0
 STATE_CHANGE_WEIGHT = 6.0
 ERROR_WEIGHT = 3.0
@@ -93,7 +93,8 @@ def select_violation_log_lines(run: RunFiles) -> list[LogLine]:
     core = list_counterexample_operations(run)
     first_ns = min([violation.at_ns, *(operation.start_ns for operation in core)])
     points = [violation, *(PointOfInterest(operation.last_event_ns, operation.node) for operation in core)]
-    # If the node has a leader in its own role, the elections of other roles, such as other shards, are unrelated.
+    # Log lines around an election are relevant too. Use only the elections in the violating node's own group, such as
+    # its shard. If that group had no elections, use all of them.
     for election in list_elections(run, run.role_of(violation.node)) or list_elections(run):
         if first_ns <= election.start_ns <= violation.at_ns:
             points.append(PointOfInterest(election.start_ns, election.node))
@@ -111,10 +112,10 @@ def select_violation_log_lines(run: RunFiles) -> list[LogLine]:
 
 
 def score_log_line_distance_from_violation(line: LogLine, points: Collection[PointOfInterest]) -> float:
-    """Returns a score for how far a log line is from the violation. A lower score means a more relevant line.
+    """Returns a score for ranking a log line by its relevance to the violation. A lower score is more relevant.
 
-    The score is the time to the nearest event in `points`, divided by the line's weight. The time counts double if the
-    line and the event are from different nodes.
+    The score is the time between the line and the nearest event in `points`. The time counts double if the event
+    happened on another node. It is then divided by `line.weight`, which is higher for informative lines such as errors.
     """
     distances_ns = (abs(line.at_ns - point.at_ns) * (1 if line.node == point.node else 2) for point in points)
     return (min(distances_ns) + BASE_DISTANCE_NS) / line.weight
@@ -169,8 +170,8 @@ def _weigh_by_keywords(file: str, text: str) -> float:
         return STATE_CHANGE_WEIGHT
     if ERROR_KEYWORDS.search(text):
         return ERROR_WEIGHT
-    # Files in the node's data folder may hold stored data rather than log messages. So their lines are ignored (weight
-    # 0) unless they contain one of the keywords above.
+    # Files in the node's data folder may hold stored data rather than log messages. So ignore their lines, unless a
+    # line mentions an error or a change of state.
     if file.startswith("data/"):
         return 0.0
     return ORDINARY_WEIGHT
@@ -197,7 +198,7 @@ def _pick_representative_line(similar_lines: list[LogLine], points: Collection[P
         # shows when the node received that value.
         return min(similar_lines, key=lambda line: line.at_ns)
     nearest = min(similar_lines, key=lambda line: score_log_line_distance_from_violation(line, points))
-    # A message that a node logs all the time is less informative, so repetitions reduce its weight.
+    # A message that a node logs all the time says little, so rank it lower the more often it is repeated.
     return msgspec.structs.replace(nearest, weight=nearest.weight / len(similar_lines))
 
 

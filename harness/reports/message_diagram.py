@@ -1,8 +1,8 @@
 """Collects the network messages of a Maelstrom-style run, and selects a few of them for a sequence diagram.
 
-Such nodes and their clients (adapters/maelstrom/node.py) write one JSON line when they send a message, and another one
-when a message arrives. `merge_network_message_logs` joins both lines into one line of messages.jsonl. That file is
-sorted by arrival, and the lost messages come last.
+In these runs, each node and client logs one JSON line for every message that it sends or receives
+(adapters/maelstrom/node.py). `merge_network_message_logs` joins the two lines of each message into one line of
+messages.jsonl. That file is sorted by arrival time, and lost messages come last.
 """
 
 from __future__ import annotations
@@ -34,8 +34,8 @@ MAX_DIAGRAM_MESSAGES = 100
 MAX_DIAGRAM_LANES = 9
 # The diagram of one operation continues for this long after the response, to show replication that happens afterwards.
 REPLICATION_WINDOW_NS = 500 * MILLISECOND
-# To find the messages between nodes that belong to an operation, the diagram looks for the value that the operation
-# wrote. If more than this many operations wrote the same value, it does not identify the operation, and is not used.
+# The diagram links a message to a write if the message contains the written value. A value is not used for this if more
+# than this many operations wrote it, because it would match unrelated messages.
 MAX_USES_OF_DISTINCTIVE_VALUE = 10
 # These fields of a message body belong to the protocol, and never contain a value that a client wrote.
 PROTOCOL_FIELDS = frozenset({"type", "msg_id", "in_reply_to", "key"})
@@ -114,10 +114,12 @@ def _pair_sends_with_arrivals(logs: Iterable[Path]) -> Iterator[tuple[_MessageLo
 
 
 def _estimate_run_start_ns(run: RunFiles, client_logs: Iterable[Path]) -> int:
-    """Estimates when the run started, on the clock of the message logs.
+    """Estimates when the run started, on the clock that the message logs use.
 
-    A request's send time minus its invocation time in the history gives the start, plus a small delay. The smallest
-    such difference is therefore the best estimate. A run without operations starts at its first message.
+    The history gives each request's time since the start of the run, and the message log gives its send time. The
+    difference is the run's start time plus a small sending delay. So the smallest difference is the best estimate.
+
+    If the run has no operations, the time of the first message is used.
     """
     invocation_ns_by_op = {operation.invocation.op: operation.start_ns for operation in run.operations}
     sends = [line for log in client_logs for line in iter_jsonl_records(log, _MessageLogLine) if line.dest]
@@ -168,9 +170,8 @@ def _filter_related_messages(
 ) -> Iterator[RecordedMessage]:
     """Yields the network messages that belong to the operations in `op_ids`.
 
-    These are the clients' requests, the responses, and the messages between nodes that contain one of the `values` that
-    the operations wrote. Nodes often resend a value forever, which would flood the diagram. So for each link and value,
-    only the first delivered message and the first lost message are yielded.
+    These are the clients' requests, the responses, and the messages between nodes that contain one of the written
+    `values`.
     """
     request_ids: set[tuple[str, Any]] = set()
     seen_transfers: set[tuple[object, ...]] = set()
@@ -182,6 +183,8 @@ def _filter_related_messages(
         elif (message.dest, message.body.get("in_reply_to")) in request_ids:
             yield message
         elif CLIENTS_LANE not in lanes:
+            # Nodes often resend a value forever, which would flood the diagram. So for each link and value, keep only
+            # the first delivered message and the first lost message.
             is_lost = message.received_ns is None
             transfers = {(lanes, is_lost, value) for value in _find_values_in_body(message.body, values)}
             if not transfers <= seen_transfers:
@@ -241,7 +244,7 @@ def _measure_propagation_delays_ns(operations: Iterable[RecordedOperation]) -> l
         observed = set(result) if isinstance(result, list) else set()
         for element in acknowledged_ns.keys() - observed:
             delays_ns.append(max(0, read.start_ns - acknowledged_ns.pop(element)))
-    # The loop has removed every element that some read missed. No read missed the others, so their delay is zero.
+    # The elements that are still in `acknowledged_ns` were seen by every read, so their delay is zero.
     return delays_ns + [0] * len(acknowledged_ns)
 
 

@@ -44,9 +44,9 @@ def _list_fault_intervals(run: RunFiles, families: Collection[str]) -> list[Node
 
 
 def _list_scripted_intervals(run: RunFiles, start_action: str, end_action: str) -> list[NodeInterval]:
-    """Returns the intervals in which a multi-step fault affected a node, such as from a kill until the restart.
+    """Returns the intervals between two actions of a multi-step fault, such as killing a node and restarting it.
 
-    Each interval lasts from `start_action` to `end_action`. faults.jsonl records these actions with the phase `step`.
+    Each interval is for one node, and lasts from `start_action` to `end_action`.
     """
     faults = (*run.faults, *run.unreached_faults)
     steps = [record for fault in faults for record in fault.phases if record.phase == FaultPhase.STEP]

@@ -25,8 +25,8 @@ PHASE_LABELS = {
     "during": "during the faults",
     "after": "after the faults",
 }
-# A report names the fault during which writes stopped succeeding. The last successful write usually comes shortly
-# before that fault, so a fault that starts up to this long after that write still counts.
+# A report names the fault during which writes stopped succeeding. The fault usually starts just after the last
+# successful write. So a fault is still blamed if it starts within this many seconds after that write.
 MAX_FAULT_DELAY_SECONDS = 0.5
 
 

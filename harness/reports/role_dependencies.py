@@ -1,8 +1,11 @@
-"""Finds the faults on other nodes that may explain a node's response, in a store with roles.
+"""Finds faults on other nodes that may explain a node's response, in a store with several kinds of node (roles).
 
-A node relies on the backends: the roles that accept connections but serve no clients, such as a database or a cache.
-It also relies on the other nodes of its role, unless the role has no leader and keeps its state in backends, as web
-servers do. Other roles that serve clients, such as other shards, work independently of it.
+A backend is a role that accepts connections but serves no clients, such as a database or a cache. The rules are:
+
+- Every node depends on all backends.
+- A node also depends on the other nodes of its own role. The exception is a role without a leader that keeps its state
+  in a backend, such as a group of web servers.
+- A node does not depend on other roles that serve clients, such as other shards.
 """
 
 from __future__ import annotations
@@ -24,9 +27,10 @@ class BackendOutage(NamedTuple):
 
 
 def select_needed_peers(run: RunFiles, node: str, unreachable_peers: Collection[str]) -> list[str]:
-    """Returns the unreachable peers without which a node should not have responded.
+    """Returns the unreachable peers that should have kept `node` from responding to a client.
 
-    These are the peers in each role that the node relies on, and of which it could not reach a majority.
+    A node needs a majority of each group of nodes that it depends on, such as its own shard or its database. If at
+    least half of such a group is unreachable, the group's unreachable nodes are returned.
     """
     has_backend = any(_is_backend(role) for role in run.roles)
     groups = [
@@ -43,7 +47,7 @@ def select_needed_peers(run: RunFiles, node: str, unreachable_peers: Collection[
 
 
 def find_backend_outage(run: RunFiles, start_ns: int, end_ns: int) -> BackendOutage | None:
-    """Returns the first fault that took nodes of a backend down between these times."""
+    """Returns the first fault between `start_ns` and `end_ns` that took down a backend node, such as a database."""
     backend_nodes = {node for role in run.roles if _is_backend(role) for node in role.nodes}
     for fault in run.faults:
         if fault.family not in NODE_DOWN_FAMILIES or not fault.took_effect:

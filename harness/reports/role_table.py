@@ -26,7 +26,10 @@ class RoleTable(msgspec.Struct, frozen=True):
 
 
 def build_role_table(roles: Sequence[RoleLayout], faults_by_role: FaultsByRole) -> RoleTable | None:
-    """Returns None for a store without roles. `faults_by_role` is empty for a run that was never analyzed."""
+    """Builds a table with one row for each kind of node (role), which counts the faults that hit those nodes.
+
+    Returns None if the store has no roles. `faults_by_role` is empty if the run was never analyzed.
+    """
     if not roles:
         return None
     fault_types = list(dict.fromkeys(fault_type for counts in faults_by_role.values() for fault_type in counts))
@@ -39,7 +42,7 @@ def build_role_table(roles: Sequence[RoleLayout], faults_by_role: FaultsByRole) 
 
 
 def _list_traits(role: RoleLayout) -> list[str]:
-    """Lists what the adapter has declared about a role, as far as that explains which faults the role gets."""
+    """Returns labels for a group of nodes, such as "has a leader", that explain why the group gets certain faults."""
     traits = []
     if role.serves_clients:
         traits.append("serves clients")

@@ -1,7 +1,9 @@
-"""States each rule that a violation can break in one sentence, together with the rule's source.
+"""Gives a one-sentence description and a source for each rule that a store can violate.
 
-A report quotes the rule, because an observation means little to a reader who does not know what should have happened.
-The keys are the names of the invariants in sim/invariants/ and analysis/raft/, followed by names for the other checks.
+A report quotes the broken rule, so that the reader knows what should have happened.
+
+`RULE_DESCRIPTIONS` is keyed by rule name. Raft's invariants have the same names as in sim/invariants/ and
+analysis/raft/.
 """
 
 from __future__ import annotations
@@ -194,8 +196,8 @@ RULE_BY_CHECK: dict[str, str] = {
     Check.LOG: "clean-log",
     Check.REPLICAS: "replicas-agree",
 }
-# A report states the rule that a violation broke, which is normally the store's consistency model. The anomalies here
-# break a simpler rule, such as that a failed write must never take effect, so the report states that rule instead.
+# A report normally says that the store broke its consistency model. For these anomalies, it quotes a simpler rule
+# instead, such as "a failed write must never take effect".
 RULE_BY_ANOMALY = {
     history_rules.REFUSED: "failed-stays-failed",
     history_rules.LOST: "done-stays-done",
@@ -206,9 +208,10 @@ SESSION_GUARANTEES = frozenset({"sequential", "sessions", "stale reads"})
 
 
 def find_violated_rule(findings: Sequence[Finding]) -> RuleDescription | None:
-    """Returns the rule that the root cause of a violation broke.
+    """Returns the description of the rule that a run violated, or None.
 
-    A broken Raft invariant takes precedence over an invalid history, because wrong responses are only its consequence.
+    If both a Raft invariant and the client history were violated, the invariant is chosen, because the wrong responses
+    are only its consequence.
     """
     for finding in sort_root_causes_first(findings):
         if finding.outcome == Outcome.VIOLATION and finding.check != Check.CONTROL:

@@ -73,7 +73,8 @@ class RunIndexRow(msgspec.Struct, frozen=True):
     command: str
     run: str  # The path of the run's folder, relative to the results folder.
     link: str  # This is the relative URL of the run's report, or "" if the run has no report.
-    # Labels for the run's violations, such as `stale-read/follower`. Runs that failed alike have the same value.
+    # Labels for the run's violations, such as `stale-read/follower`. Runs that failed in the same way have the same
+    # labels.
     kind: str = ""
 
 
@@ -104,7 +105,7 @@ class RunIndex:
         self._cache = _read_index_cache(self.results / CACHE_FILE)
 
     def list_runs(self) -> list[RunIndexRow]:
-        """Returns the current rows of all runs, failures first and then newest first."""
+        """Scans the results folder, and returns a summary of each run. Failed runs come first, then the newest."""
         fresh_cache = {}
         for group_folder in _list_real_subfolders(str(self.results)):
             for run_folder in _list_real_subfolders(group_folder):

@@ -36,8 +36,8 @@ from splitbrain.harness.util.files import JSON_DECODE_ERRORS
 
 T = TypeVar("T")
 
-# A run's folder checks/ has one verdict file per workload, and two more with the following names. One is for Raft's
-# safety properties, and the other for the comparison of the nodes' disks.
+# A run's checks/ folder has one verdict file per workload, plus two files with these names. The first holds the result
+# of checking Raft's safety properties, and the second the result of comparing the nodes' disks.
 RAFT_PROPERTIES_CHECK = "promises"
 DISK_COMPARISON_CHECK = "disks"
 
@@ -147,7 +147,7 @@ class RunFiles(msgspec.Struct):
 
     @property
     def has_raft_events(self) -> bool:
-        """Returns whether the nodes reported Raft events, such as role changes. If not, reports omit Raft terms."""
+        """Returns whether the nodes reported Raft events, such as becoming a candidate or a leader."""
         return any(event.get("kind") == "role" for event in self.cluster_events)
 
     @property
@@ -174,10 +174,13 @@ class RunFiles(msgspec.Struct):
 
     @property
     def broken_invariant(self) -> BrokenInvariantAt | None:
-        """Returns the time and place of the run's first broken invariant, failed assertion or node crash.
+        """Returns when and on which node the run's first broken invariant, failed assertion or crash happened.
 
-        Reports show this for a violation that has no counterexample. So the result is None if the run had no violation,
-        or if a history is invalid. It is also None if no recorded event gives the time of the failure.
+        Returns None in these cases:
+
+        - The run had no violation.
+        - The checker rejected the client history. Reports then show the checker's counterexample instead.
+        - No recorded event gives the time of the failure.
         """
         if self.metadata.get("outcome") != Outcome.VIOLATION or self.invalid_verdict is not None:
             return None
@@ -225,9 +228,10 @@ def read_run(folder: Path) -> RunFiles:
 
 
 def list_elections(run: RunFiles, role: str | None = None) -> list[NodeInterval]:
-    """Returns one interval per election that was won in a role, or in any role, sorted by time.
+    """Returns one interval per won election, sorted by time. Each interval lasts until the next election is won.
 
-    Each role has its own leader and its own terms. So an interval ends when the next election of its role is won.
+    A store can have several groups of nodes (roles), such as shards, each with its own elections. `role` selects one
+    group, and None selects all. An election never ends the interval of another group.
     """
     wins = sorted(run.events_of_kind("leader-elected"), key=lambda event: (event["t"], event.get("term", 0)))
     role_by_node = run.role_by_node
@@ -277,7 +281,10 @@ def _parse_violation_event(event: dict[str, Any], crashed_nodes: Collection[str]
 
 
 def _correct_responders(events: list[RecordedEvent], responders: list[Responder]) -> None:
-    """Replaces the node that a client was given with the node that responded, or with "" if that is unknown."""
+    """Sets the `node` field of each completion event to the node that really responded, or "" if that is unknown.
+
+    This can differ from the node that the client was told to use.
+    """
     node_by_op = {responder.op: responder.node for responder in responders}
     for event in events:
         if event.type != "invoke":
@@ -308,9 +315,9 @@ def _read_verdicts(checks_folder: Path, warnings: list[str]) -> list[dict[str, A
         except JSON_DECODE_ERRORS:
             warnings.append(f"checks/{path.name} is incomplete, and was skipped")
             continue
-        # Reports show which key a violation is about, but some verdicts name none, such as a wrong total in the bank
-        # workload. The key of the first operation that could not be linearized is used then. That does not work for a
-        # transaction, which may have several keys.
+        # Reports show which key a violation is about. Some verdicts name no key, such as one about a wrong total in the
+        # bank workload. In that case, use the key of the first operation that could not be linearized. Transactions are
+        # skipped, because they may have several keys.
         first_impossible = verdict.get("first_impossible") or {}
         if verdict.get("key") is None and first_impossible.get("f") != "txn":
             verdict["key"] = first_impossible.get("key")

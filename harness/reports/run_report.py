@@ -245,10 +245,10 @@ def _compress_vega_bundle() -> Markup:
 
 
 def _format_rerun_command(run: RunFiles) -> str:
-    """Returns the command that repeats a run, which is normally the run's original command.
+    """Returns the command that repeats a run. This is normally the run's original command.
 
-    With `--faults chaos`, a run on real nodes prefers faults that no run has tried yet, so the same command would now
-    choose other faults. If such a run has failed, the result is `splitbrain replay`, which injects the recorded faults.
+    For a failed `--faults chaos` run on real nodes, a `splitbrain replay` command is returned instead. The original
+    command would now choose different faults, because it prefers faults that have not been tried yet.
     """
     if run.coverage is not None and get_recorded_run_outcome(run) == Outcome.VIOLATION:
         return shlex.join([PROGRAM, "replay", path_to_text(os.path.relpath(run.folder))])

@@ -10,7 +10,7 @@ STARTS_WITH_NODE_OR_KEY = re.compile(r"[a-z]+\d")
 
 
 def capitalize_sentence(text: str, nodes: Collection[str] = ()) -> str:
-    """Capitalizes the first letter, unless the text starts with one of the nodes, or an identifier such as `n1`."""
+    """Capitalizes the first letter, unless the first word is a node's name or an identifier such as `n1`."""
     first_word = text.partition(" ")[0].rstrip(",:;")
     if first_word in nodes or STARTS_WITH_NODE_OR_KEY.match(text):
         return text

@@ -1,10 +1,10 @@
-"""Prepares the data that a report's timeline draws: operations, faults, leaders and node outages on one time axis.
+"""Prepares the data for a report's timeline, which shows operations, faults, leaders and node outages.
 
-page/timeline_drawing.js draws the data on a canvas. An existing library would not do: chart libraries cannot draw tens
-of thousands of intervals in lanes, and trace viewers cannot show that an indeterminate operation never ends.
+All times in these records are whole microseconds from the start of the run. For a long history, the page includes only
+the operations near the violation and those on the affected key. A histogram summarizes the rest.
 
-All times in these records are whole microseconds from the start of the run. For a long history, the page only embeds
-the operations near the violation and those on the violated key. A histogram stands in for all other operations.
+page/timeline_drawing.js draws the data on a canvas. No library is used, because chart libraries cannot draw tens of
+thousands of intervals, and trace viewers cannot show an operation that never ends.
 """
 
 from __future__ import annotations
@@ -46,20 +46,20 @@ MAX_INITIAL_LOOKBACK_US = 3_000_000
 
 
 class OperationColumns(msgspec.Struct):
-    """The embedded operations as parallel lists, which are much smaller than one object per operation.
-
-    `duration` is -1 if no completion was recorded. `type` is an index into `COMPLETION_TYPES`. `key` and `tooltip` are
-    indexes into the lists `keys` and `tooltips` of `TimelineData`, so that repeated strings are embedded only once.
-    """
+    """The timeline's operations, stored as one list per field because that keeps the HTML page small."""
 
     start: list[int] = []
+    # The duration is -1 if the operation never completed.
     duration: list[int] = []
     index: list[int] = []
     process: list[int | str] = []
     worker: list[int] = []
+    # Each item is an index into `COMPLETION_TYPES`.
     type: list[int] = []
+    # Each item is an index into `TimelineData.keys`, so that a repeated key is stored only once.
     key: list[int] = []
     label: list[str] = []
+    # Each item is an index into `TimelineData.tooltips`, so that a repeated tooltip is stored only once.
     tooltip: list[int] = []
 
 
@@ -104,19 +104,19 @@ class TimelineInvariantMarker(msgspec.Struct):
 
 
 class TimelineData(msgspec.Struct, rename="camel"):
-    """Everything that the timeline's scripts need.
-
-    `impossible_op` and `core_ops` are indexes into `operations`, and `violation_key` is an index into `keys`. An index
-    of -1 means that there is no such item. Every operation that starts within `complete_window` is embedded.
-    """
+    """All data that a report's JavaScript needs to draw the timeline. An index of -1 means "no such item"."""
 
     end: int
     has_all_ops: bool
+    # A long run's timeline omits some operations, but none that start within this time range.
     complete_window: tuple[int, int]
     initial_view: tuple[int, int]
     broken_invariant: TimelineInvariantMarker | None
+    # The index in `operations` of the operation that is blamed for the violation.
     impossible_op: int
+    # The indexes in `operations` of the counterexample's operations.
     core_ops: list[int]
+    # The index in `keys` of the key that the violation is about.
     violation_key: int
     has_all_ops_of_key: bool
     keys: list[str]
@@ -193,9 +193,6 @@ def select_operations_near(
     """Selects the operations to draw in the timeline of a run that has too many to draw them all.
 
     The counterexample's operations (`core`) are always selected, plus up to `limit` others near the time `focus_ns`.
-    Operations on the key that has the violation are preferred. If there are at least `limit` of those, half of the
-    places go to the nearest operations on any key, so that the page still shows what all clients did around `focus_ns`.
-
     Also returns the time window in which no operation was left out.
     """
     if len(operations) <= limit:
@@ -204,6 +201,8 @@ def select_operations_near(
     def distance_from_focus_ns(operation: RecordedOperation) -> int:
         return abs(operation.start_ns - focus_ns)
 
+    # Operations on the violated key have priority. But if they alone would fill the limit, keep half of it for
+    # operations on any key. The page then still shows what the other clients were doing.
     nearest_count = max(0, limit - len(on_violated_key)) or limit // 2
     nearest = sorted(operations, key=distance_from_focus_ns)[:nearest_count]
     nearest_on_key = sorted(on_violated_key, key=distance_from_focus_ns)[: limit - len(nearest)]
@@ -297,9 +296,10 @@ def _list_completion_details(operation: RecordedOperation) -> list[str]:
 def _choose_initial_view(
     run: RunFiles, focus: RecordedOperation | None, core: list[RecordedOperation]
 ) -> tuple[int, int]:
-    """Returns the time range that is visible at first: the violation with a margin, or otherwise the whole run.
+    """Returns the time range that the timeline shows when the page opens.
 
-    If the operations of a counterexample are far apart, only its end is shown, where the impossible operation is.
+    This is the time around the violation, or the whole run if there is none. If the counterexample spans a long time,
+    only its end is shown, because the wrong response is there.
     """
     if focus is None:
         run_end_us = run.end_ns // MICROSECOND

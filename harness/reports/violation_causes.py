@@ -125,7 +125,10 @@ def describe_responding_node(run: RunFiles) -> str | None:
 
 
 def _find_missing_updates(run: RunFiles, impossible: RecordedOperation | None) -> list[RecordedOperation]:
-    """Returns the counterexample's completed updates that are missing from the result of the `impossible` operation."""
+    """Returns the writes of the counterexample that completed, but that the wrong response does not reflect.
+
+    `impossible` is the operation that got the wrong response.
+    """
     updates = [
         core for core in list_counterexample_operations(run) if not core.is_read and core.type != "info" and core.node
     ]
@@ -157,8 +160,7 @@ def _collect_node_causes(
 ) -> list[_CauseOfOperation]:
     """Collects possible causes of a violation, such as a partition or a restart of a node.
 
-    Two kinds of node are examined: those that acknowledged a lost update, and the one that gave the impossible
-    response.
+    This examines the node that gave the wrong response, and each node that acknowledged a write that was then lost.
     """
     update_causes = [
         _CauseOfOperation(update, sentence)
@@ -182,7 +184,8 @@ def _collect_node_causes(
         *_explain_deposed_leader(run, impossible),
         *_explain_disruptions_during(run, impossible),
     ]
-    # The updates next to a broken invariant are only its context: the response may well reflect all of them.
+    # If no cause was found, at least name the last write that the response missed. Skip this if a user-defined
+    # invariant was broken, because that response may not have missed any write.
     if not sentences and not update_causes and not is_about_user_invariant(run):
         sentences = _explain_last_unobserved_update(impossible, missing_updates)
     if conflicting_read:
@@ -321,8 +324,8 @@ def _explain_deposed_leader(run: RunFiles, impossible: RecordedOperation) -> Ite
     if run.has_raft_events:
         yield f"{node} had been deposed {delay} before: {successor.node} was elected at {election_time}."
     else:
-        # This store does not report its elections, so the harness polls for the leader. The election may have happened
-        # before the poll that noticed it, which is why the sentence says "at least".
+        # The message says "at least" because the exact time of the election is unknown. This store does not report
+        # elections, so the harness only notices a new leader at its next poll.
         yield f"{node} had been deposed at least {delay} before: {successor.node} led at {election_time}."
 
 
@@ -358,8 +361,9 @@ def _find_conflicting_read(run: RunFiles, impossible: RecordedOperation) -> Reco
 def _explain_conflicting_read(read: RecordedOperation, impossible: RecordedOperation) -> str:
     """Returns a sentence about two nodes that returned conflicting values for the same key.
 
-    The earlier `read` saw a write that was never acknowledged, and the later one (`impossible`) did not see it. Either
-    the first node exposed the write too early, or the second node was stale. The sentence names both possibilities.
+    The earlier read (`read`) saw a write that was never acknowledged. The later read (`impossible`) did not see that
+    write. Either the first node exposed the write too early, or the second node was stale. The sentence names both
+    possibilities.
     """
     delay = _format_delay(impossible.start_ns - read.last_event_ns)
     return (
@@ -401,7 +405,7 @@ def _explain_events_after_acknowledgement(
 def _explain_backend_outage(
     run: RunFiles, missing_updates: list[RecordedOperation], impossible: RecordedOperation
 ) -> Iterator[_CauseOfOperation]:
-    """Yields a cause if a backend, such as a database, went down between an update and the response that lacks it."""
+    """Yields an explanation if a backend, such as a database, went down after a write that a later read missed."""
     for update in reversed(_filter_acknowledged_before(missing_updates, impossible)):
         if outage := find_backend_outage(run, update.last_event_ns, impossible.last_event_ns):
             crash = NODE_DOWN_PHRASES.get(outage.fault.family, f"went down ({outage.fault.description})")

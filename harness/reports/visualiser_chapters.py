@@ -1,6 +1,7 @@
-"""Builds the chapters of a run's step-by-step animation (visualiser.html), such as an election or the violation.
+"""Builds the step-by-step animation of a run (visualiser.html).
 
-The run's events are replayed once, and each chapter's filter from visualiser_event_filters.py selects its steps.
+The animation is divided into chapters, each about one topic such as an election or the violation. The run's events are
+replayed once, and filters from visualiser_event_filters.py pick the events for each chapter.
 """
 
 from __future__ import annotations
@@ -38,9 +39,10 @@ class Chapter(msgspec.Struct):
 
 
 class Walkthrough(msgspec.Struct):
-    """The contents of the visualiser for one run.
+    """The data for the step-by-step animation of one run.
 
-    `violation_step` is the number of the step in the first chapter that shows the violation, counted from 1.
+    If the run has a violation, the animation's first chapter is about it. `violation_step` is the step of that chapter
+    at which the violation happens, counted from 1.
     """
 
     chapters: list[Chapter]
@@ -50,7 +52,10 @@ class Walkthrough(msgspec.Struct):
 
 
 def build_run_animation_chapters(run: RunFiles) -> Walkthrough:
-    """Builds the chapters of a run's step-by-step animation. If the run has a violation, its chapter comes first."""
+    """Builds a run's step-by-step animation, which has one chapter per topic, such as an election.
+
+    If the run has a violation, the first chapter shows the violation.
+    """
     events, clock_offset_ns = read_non_replication_events(run)
     labels = read_raft_log_entry_descriptions(run.folder)
     queries = build_chapter_event_filters(run, _sort_by_time(events), labels)
@@ -81,7 +86,7 @@ def _sort_by_time(events: Iterable[VisualiserEvent]) -> list[VisualiserEvent]:
 def _collect_matching_steps(
     tracker: ClusterStateTracker, events: Iterable[VisualiserEvent], queries: Sequence[ChapterQuery]
 ) -> list[list[VisualiserStep]]:
-    """Replays a run's events, and returns the animation steps that each chapter's filter has selected."""
+    """Replays a run's events, and returns one list of animation steps for each event filter in `queries`."""
     steps_per_query: list[dict[str, VisualiserStep]] = [{} for _ in queries]
     for event in events:
         text, arrows = tracker.apply_event(event)
@@ -89,7 +94,7 @@ def _collect_matching_steps(
             continue
         for query, steps_by_text in zip(queries, steps_per_query, strict=True):
             if query.start_ns <= event.at_ns <= query.end_ns and query.includes_event(event, tracker):
-                # If the same sentence occurs several times, a chapter keeps only its last occurrence.
+                # If several animation steps have the same text, keep only the last of them.
                 steps_by_text.pop(text, None)
                 steps_by_text[text] = tracker.capture_step(event, (text, arrows), query.focus_index)
     return [list(steps_by_text.values()) for steps_by_text in steps_per_query]

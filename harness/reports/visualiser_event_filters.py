@@ -1,8 +1,8 @@
-"""Divides the step-by-step animation of a run (visualiser.html) into chapters, and selects the events for each.
+"""Selects the events for each chapter of a run's step-by-step animation (visualiser.html).
 
-There are chapters for the violation, the elections, the replication of one entry, a log repair, a snapshot and a
-membership change. Each chapter is defined by a query, which is a filter for events. visualiser_chapters.py applies the
-queries while it replays the run.
+Each chapter shows one topic: the violation, an election, the replication of one entry, a log repair, a snapshot or a
+membership change. This module builds one event filter per chapter. visualiser_chapters.py applies the filters while it
+replays the run.
 """
 
 from __future__ import annotations
@@ -41,7 +41,8 @@ MAX_UPDATES_IN_OVERVIEW = 10
 MAX_VALUE_LENGTH = 60
 # All nodes are expected to follow a new leader within this time after its election.
 ELECTION_SETTLE_NS = 500 * MILLISECOND
-# The chapter about a snapshot starts this much earlier, to include the fault that made the node fall behind.
+# The animation of a snapshot transfer starts this long before the snapshot is installed. That way it can include the
+# fault that made the node fall behind.
 SNAPSHOT_LOOKBACK_NS = 3 * SECOND
 # These events do not change who the leader is or who may vote, so the animation of a violation usually omits them.
 ROUTINE_EVENT_KINDS = frozenset({"appended", "committed", "compacted", "snapshot-taken", "request"})
@@ -52,20 +53,18 @@ LABEL_OPERATORS = {"write": "=", "append": "+"}
 class ChapterQuery(msgspec.Struct, frozen=True):
     """A filter that selects the events for one chapter of a run's step-by-step animation, such as an election.
 
-    An event is selected if it lies between `start_ns` and `end_ns`, and `includes_event` returns True for it. That
-    function sees the events in chronological order, and may keep state between calls. `extra_events` are shown in
-    addition, for things that the nodes do not report, such as the responses that clients received.
-
-    Only a few entries of each Raft log fit on the page. These are the entries around `focus_index`, or the last ones if
-    that is 0.
+    An event is selected if it lies between `start_ns` and `end_ns`, and `includes_event` returns True for it.
     """
 
     title: str
     description: str
     start_ns: int
     end_ns: int
+    # This function sees the events in chronological order, and may keep state between calls.
     includes_event: Callable[[VisualiserEvent, ClusterStateTracker], bool]
+    # Only a few Raft log entries fit on the page. The page shows those around this index, or the last ones if it is 0.
     focus_index: int = 0
+    # Additional events that the nodes do not report, such as the responses that clients received.
     extra_events: list[VisualiserEvent] = []
 
 
@@ -77,9 +76,9 @@ class _LogEntryFilter:
         self._nodes_that_committed: set[str] = set()
 
     def matches_event(self, event: VisualiserEvent) -> bool:
-        """Returns whether an event appends, truncates or commits the log entry that this filter follows.
+        """Returns whether an event appends, truncates or commits the log entry at this filter's index.
 
-        Every later advance of a node's commit index covers the entry too, so only each node's first such event matches.
+        Only the first commit event of each node matches. Later commits also include the entry, but show nothing new.
         """
         if event.kind == "appended":
             return bool(event.fields["first"] <= self._index <= event.fields["last"])
@@ -144,8 +143,8 @@ def _query_violation(run: RunFiles, startup_end_ns: int) -> ChapterQuery | None:
     entry_filter = _LogEntryFilter(focus_index)
 
     def is_relevant_to_violation(event: VisualiserEvent, _tracker: ClusterStateTracker) -> bool:
-        # The lines from the nodes' log files were already selected as relevant, so they are shown even if they come
-        # after the violation. All other events after the violation are left out.
+        # Always show lines from the nodes' log files, because they were already selected as relevant. Hide any other
+        # event that happened after the violation.
         if event.kind == "log":
             return True
         if event.at_ns > violation_ns:
@@ -209,7 +208,10 @@ def _iter_impossibility_proof_events(run: RunFiles, violating: RecordedOperation
 
 
 def _query_election(win: VisualiserEvent, previous_term: int, events: Iterable[VisualiserEvent]) -> ChapterQuery:
-    """Selects the events of the election that `win` ended, and of the failed elections directly before it."""
+    """Selects the events of one election, and of the failed elections directly before it.
+
+    `win` is the event in which the new leader was elected.
+    """
     term = win.fields["term"]
     first_term = min(max(previous_term + 1, term - MAX_FAILED_ELECTIONS), term)
 
@@ -272,10 +274,10 @@ def _query_entry_replication(
 def _find_write_with_known_index(
     run: RunFiles, elections: Iterable[VisualiserEvent], labels: EntryLabels
 ) -> tuple[RecordedOperation, int] | None:
-    """Chooses a write whose replication the animation can show, and returns it with the index of its Raft log entry.
+    """Chooses a write whose replication the animation can show. Returns the write and its Raft log index.
 
-    This is the first write that an elected leader acknowledged, and whose entry can be identified. Writes within
-    `ELECTION_SETTLE_NS` after the election are skipped, because some nodes may not follow the new leader yet.
+    This is the first write that a leader acknowledged and that can be found in the log. Writes just after an election
+    are skipped, because some nodes may not follow the new leader yet.
     """
     index_by_label = {label: index for index, label_by_term in labels.items() for label in label_by_term.values()}
     for election in elections:
@@ -360,7 +362,8 @@ def _query_log_repair(truncation: VisualiserEvent) -> ChapterQuery:
 def _query_snapshot_install(install: VisualiserEvent) -> ChapterQuery:
     """Selects the events that show a lagging node catching up from a snapshot.
 
-    These are the fault, the log compaction, the installation of the snapshot, and the next appended entry.
+    These are any recent faults, the leader's log compaction, the installation of the snapshot, and the node's next
+    appended entry.
     """
     started_fault_ids: set[str] = set()
     has_appended_again = False

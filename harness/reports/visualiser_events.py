@@ -101,9 +101,8 @@ def read_raft_log_entry_descriptions(run_folder: Path) -> EntryLabels:
 def estimate_clock_offset_ns(run: RunFiles, events_by_node: Mapping[str, list[RawEvent]]) -> int | None:
     """Estimates the offset to subtract from a node's timestamps to get the time since the start of the run.
 
-    Both the nodes and the harness record elections, so the two timestamps of one election give the offset. The harness
-    may notice an election late, which makes the difference too small. The largest difference is therefore the best
-    estimate. Returns None if no election was recorded by both.
+    Both the nodes and the harness record each election, so the offset is the node's timestamp minus the harness's.
+    Returns None if no election was recorded by both.
     """
     run_time_ns_by_election = {
         (event.get("node"), event.get("term")): event["t"] for event in run.events_of_kind("leader-elected")
@@ -113,6 +112,8 @@ def estimate_clock_offset_ns(run: RunFiles, events_by_node: Mapping[str, list[Ra
         for event in events:
             if event.get("kind") == "leader-elected" and (node, event.get("term")) in run_time_ns_by_election:
                 offsets_ns.append(event["t"] - run_time_ns_by_election[node, event.get("term")])
+    # If the harness notices an election late, its timestamp is too high and the offset too low. So the largest offset
+    # is the most accurate.
     return max(offsets_ns, default=None)
 
 

@@ -26,8 +26,8 @@ class DisplayedRole(StrEnum):
     CANDIDATE = "candidate"
     PRE_CANDIDATE = "pre-candidate"
     FOLLOWER = "follower"
-    # The node still claims to be leader, although another node has become leader.
-    # This role is only used for stores whose nodes write no Raft events.
+    # `DEPOSED` marks a node that still claims to be leader, although another node has become leader. It is used only
+    # for stores that report no Raft events.
     DEPOSED = "deposed"
 
 
@@ -75,11 +75,7 @@ class NodeView(msgspec.Struct, frozen=True, rename="camel"):
 
 
 class VisualiserStep(msgspec.Struct, frozen=True, rename="camel"):
-    """One step of the visualiser, which page/scene.js draws.
-
-    `caption` is the vote count during an election, or the file name for a log line. `focus_index` is the log index
-    that the step is about, or 0 if there is none. `kind` is the kind of the event behind the step.
-    """
+    """One step of a run's animation, which page/scene.js draws."""
 
     at_ns: int
     node: str
@@ -87,8 +83,11 @@ class VisualiserStep(msgspec.Struct, frozen=True, rename="camel"):
     arrows: tuple[MessageArrow, ...]
     nodes: tuple[NodeView, ...]
     blocked_links: tuple[tuple[str, str], ...]
+    # The vote count during an election, or the file name if the step shows a line from a log file.
     caption: str = ""
+    # The Raft log index that the step is about, or 0 if there is none.
     focus_index: int = 0
+    # The kind of event that this step shows.
     kind: str = ""
 
 
@@ -308,7 +307,10 @@ class ClusterStateTracker:
         return fields["says"], []
 
     def _apply_observed_leadership(self, new_leader: DisplayedNode, fields: EventFields) -> Narration:
-        """Shows a node as leader. The field "rivals" lists the nodes of its shard, whose leader it replaces."""
+        """Shows a node as the new leader, and marks the previous leader as deposed.
+
+        Only the nodes in `fields["rivals"]` can be deposed, so that the leaders of other shards are not affected.
+        """
         for node in self.nodes.values():
             if node.id in fields["rivals"] and node.role != DisplayedRole.FOLLOWER:
                 node.role = DisplayedRole.DEPOSED

@@ -2,16 +2,18 @@
 
 | file | one row is |
 |---|---|
-| `history.parquet` | one event of history.jsonl, with values, errors and attempts as JSON |
-| `tables/operations.parquet` | one operation, with its value and result as JSON and its times in nanoseconds |
-| `tables/latency.csv` | the latency quantiles in milliseconds of the ok operations, per phase and function |
-| `tables/availability.csv` | the completions in one second by type, per function, and the share that was ok |
-| `tables/unavailability.csv` | a period without an acknowledged write: the longest, and one after each leader kill |
+| `history.parquet` | one event of history.jsonl |
+| `tables/operations.parquet` | one operation, with its times in nanoseconds |
+| `tables/latency.csv` | the latency quantiles (ms) of one type of successful operation in one phase |
+| `tables/availability.csv` | the ok, fail and info counts of one type of operation in one second |
+| `tables/unavailability.csv` | a write outage: the longest one, or one after a leader was killed |
 | `tables/summary.csv` | one figure of the run, with its unit |
 
-The phases are before, during and after the faults. An operation belongs to the phase in which it was invoked, because
-its latency shows what a client experienced who arrived at that time. Latency excludes a client's backoff between
-attempts, although that time lies between `start` and `end`.
+Values, results, errors and attempts are stored as JSON.
+
+The phases are before, during and after the faults. An operation belongs to the phase in which it started, because its
+latency shows how the store treated requests at that time. Latency excludes the time that a client waited between
+retries, so it can be less than `end - start`.
 """
 
 from __future__ import annotations
@@ -219,8 +221,8 @@ def build_unavailability_table(run: RunFiles) -> pd.DataFrame:
 
 def _find_longest_write_gap(updates: list[RecordedOperation]) -> Iterator[_WriteGap]:
     boundaries_ns = [0, *sorted(update.last_event_ns for update in updates if update.type == "ok")]
-    # An outage is the time between two acknowledged writes. If the store never recovered, the last outage has no such
-    # end. It is then measured up to the last write that a client attempted.
+    # Find the longest gap between two acknowledged writes. If the store never recovered, no acknowledged write ends the
+    # last gap. So let that gap end at the last attempted write.
     last_invocation_ns = max((update.start_ns for update in updates), default=0)
     boundaries_ns.append(max(last_invocation_ns, boundaries_ns[-1]))
     start_ns, end_ns = max(itertools.pairwise(boundaries_ns), key=lambda pair: pair[1] - pair[0])
@@ -244,9 +246,10 @@ def _find_gaps_after_leader_kills(run: RunFiles, updates: list[RecordedOperation
             leader = find_latest_election(run, kill.start_ns - 1, role)
             if leader is None or leader.node != kill.node:
                 continue
-            # The outage ends with the first write that is acknowledged after the kill. A response that the old leader
-            # sent just before it died may also arrive after the kill. That is no sign of recovery, so it is excluded.
-            # Neither is a write in another shard, which has a leader of its own.
+            # The outage ends with the first write that is acknowledged after the kill. Two kinds of write are ignored,
+            # because they do not show a recovery:
+            # - Writes that the old leader handled before it died, but whose response arrived later.
+            # - Writes to another shard, which has its own leader.
             other_shards = [other for other in run.roles if other.has_leader and other.name != role]
             unrelated_nodes = {node for shard in other_shards for node in shard.nodes}
             recovery_times_ns = [
