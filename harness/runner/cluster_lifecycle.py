@@ -104,8 +104,10 @@ def run_scenario_on_cluster(
 ) -> CoverageRecord:
     """Starts the cluster, runs the clients and the faults, and shuts the cluster down. Records the run in `log`.
 
-    `search_history` optionally says which faults earlier runs have tried. The result lists the file system calls that
-    the store has been seen to make. Later runs use that list to choose the calls at which they crash a node.
+    `search_history`, if given, says which faults earlier runs have tried.
+
+    Returns a record of the file system calls that the store has made. Later runs use this record to choose the calls at
+    which they crash a node.
     """
     plan = scenario.plan
     cluster: Cluster | None = None
@@ -160,9 +162,10 @@ def _plan_first_start_crash(adapter: PreparedAdapter, log: RunLog, search_histor
     """Decides whether a node is crashed during its very first start."""
     if log.plan.cluster not in CLUSTER_OPENERS:
         return FirstStart()
-    # Some adapters use one command for a node's first start, and another for restarts. After a crash during the first
-    # start, it would be unclear which of the two applies. So no such crash is generated for them.
-    # Nor is one generated for a store with roles, whose nodes wait for each other's first start.
+    # Do not plan a crash during a node's first start in these cases:
+    # - The adapter has different commands for the first start and for restarts. After such a crash, it would be unclear
+    #   which command to use.
+    # - The store has several kinds of node (roles), because those nodes wait for each other during their first start.
     if search_history is None or adapter.capabilities.uses_first_start or log.plan.roles:
         return plan_crash_during_first_boot(log, None)
     may_crash_nodes = "crash:kill" in allowed_fault_kinds(log.plan).get("crash", ())
@@ -201,7 +204,7 @@ def _find_unsupported_faults(cluster: Cluster, fault_types: Iterable[str]) -> li
 
 
 def _check_requested_faults_are_supported(cluster: Cluster, log: RunLog) -> bool:
-    """Returns whether the cluster can inject all fault types that the user has named, and records why it cannot."""
+    """Returns whether the cluster can inject all requested fault types. If not, records the reasons in `log`."""
     unsupported_faults = _find_unsupported_faults(cluster, log.fault_types)
     for unsupported in unsupported_faults:
         log.add_infrastructure_error(
@@ -215,10 +218,11 @@ def _drop_unsupported_chaos_faults(
 ) -> None:
     """Removes the faults that do not work on this machine from a randomly generated schedule.
 
-    If `search_history` is given, the schedule is instead generated again without those fault types.
+    If the schedule was planned from the results of earlier runs (`search_history`), it is planned again without those
+    fault types.
     """
-    # With a search history, the schedule is generated again below, and may then contain any allowed fault type. So all
-    # of those are tested for support, and not only the ones in the current schedule.
+    # If the schedule has to be planned again below, the new one may contain any allowed fault type. In that case, check
+    # that all of these types work here, and not only the types in the current schedule.
     fault_types = log.fault_types if search_history is None else allowed_fault_kinds(log.plan)
     unsupported_faults = _find_unsupported_faults(cluster, fault_types)
     if not unsupported_faults:
@@ -246,9 +250,9 @@ def _start_streaming_checks(plan: Plan, folder: RunFolder) -> StreamingChecks:
 
 
 def _prepare_for_load(scenario: Scenario, cluster: Cluster, folder: RunFolder, log: RunLog) -> None:
-    """Does the last preparations before clients start: the set-up that the run's faults need.
+    """Sets up whatever the run's faults need, just before the clients start.
 
-    If this is one of two simultaneous runs that compare two builds of the store, also waits for the other run.
+    When two builds of a store are compared in simultaneous runs, this also waits until the other run is ready.
     """
     plan = scenario.plan
     if isinstance(cluster, RealCluster):
@@ -260,10 +264,10 @@ def _prepare_for_load(scenario: Scenario, cluster: Cluster, folder: RunFolder, l
 
 
 def _run_loop_on_cluster(loop: LoopState, cluster: Cluster, scenario: Scenario) -> None:
-    """Runs the main loop, after setting up what is specific to simulated or to real clusters.
+    """Runs the main loop of a test on a simulated or a real cluster.
 
-    A real cluster restarts nodes that exit. If its adapter can read a node's local data, the loop also gets that
-    function, to compare the replicas.
+    On a real cluster, this first turns on the automatic restart of nodes that exit. It also enables the comparison of
+    replicas, if the adapter can read each node's local data.
     """
     if isinstance(cluster, SimulatedCluster):
         drive_simulated_run(loop, cluster, scenario)

@@ -63,13 +63,14 @@ def run_plan(
 
     `command` is recorded as the command that repeats the run. By default it is derived from the plan.
 
-    `use_search_memory` lets `--faults chaos` on real nodes read and update the search history, which records the faults
-    that earlier runs have tried. Without it, the faults depend on the seed alone.
+    If `use_search_memory` is true, `--faults chaos` on real nodes prefers the faults that earlier runs have tried
+    least. If it is false, the faults depend only on the seed.
 
     Raises:
         UsageError: The plan is invalid, or its build does not exist.
         ResultsWriteError: The results cannot be written.
-        ClusterError: This machine cannot run such a cluster. A later failure gives the outcome `infrastructure`.
+        ClusterError: This machine cannot run this kind of cluster. If the cluster fails once the run has begun, the run
+        gets the outcome `infrastructure` instead.
     """
     plan = validate_plan(plan)
     if needs_subprocess_for_git_revision(plan):
@@ -128,8 +129,8 @@ def run_scenario(
     coverage = None
     if search_history is not None and log.fault_steps:
         search_history, coverage = _add_run_to_search(log, analysis, metadata, search_history, folder, progress)
-        # The updated search history is the better source for which crashes have been tried: it includes those of this
-        # run only if the run got as far as its final checks.
+        # Take the list of tried crashes from the updated history of all runs. Unlike `crash_points`, that history does
+        # not count this run's crashes as tested if the run ended before its results could be checked.
         crash_points = search_history.crash_points
     log.crash_points = summarize_crash_points(crash_points, log.crash_visits)
     if report == "unless-pass":
@@ -140,10 +141,10 @@ def run_scenario(
 def _prepare_plan_adapter(
     plan: Plan, conditions: Conditions, progress: ProgressReporter, *, is_new_run: bool = False
 ) -> PreparedAdapter:
-    """Loads the plan's adapter, and prepares the builds of the store that the run needs.
+    """Loads the adapter for the store under test, and prepares the builds of the store that the run needs.
 
-    A plan can ask for random store settings. They are drawn from the seed if `is_new_run` is set. Otherwise, as in a
-    replay, the settings that are stored in the plan are used.
+    The user can ask for randomized store settings. A new run (`is_new_run`) draws them from the seed. A replay reuses
+    the settings that are stored in `plan`.
     """
     settings = {
         "cluster": plan.cluster,

@@ -42,20 +42,20 @@ class RunResult(msgspec.Struct):
     explanation: str | None
     command: str
     extended_seconds: float = 0.0  # The run was extended by this many seconds beyond its planned length.
-    # `extended_for` says why the run was extended: it names the pass criteria that were not met in the planned time.
+    # If the run was extended, this lists the conditions for passing that were not yet met at its planned end.
     extended_for: list[str] = []
     strategy: str = ""  # `strategy` names the method by which `--faults chaos` generated the faults, or is empty.
     simulated_seconds: float | None = None  # This field and `trace_hash` are set only for simulated runs.
     trace_hash: str | None = None
     # `failure` identifies how the run failed, if it did. A replay compares its own failure with this one.
     failure: Failure | None = None
-    # `promises` lists what a consensus protocol must guarantee. Each entry says whether the guarantee held in this run,
-    # was broken, or was not put to the test.
+    # The guarantees of the consensus protocol. Each entry says whether the guarantee held in this run, was broken, or
+    # was never exercised.
     promises: list[ConsensusProperty] = []
     findings: list[Finding] = []
     adapter_check_skipped: bool = False
-    # Before a run, the harness tests the adapter. These are the warnings from that test, which cannot tell whether the
-    # adapter or the store has caused them.
+    # Warnings from the test of the adapter that precedes a run. Each one may be caused by either the adapter or the
+    # store.
     adapter_warnings: list[str] = []
     client_errors: list[ClientError] = []  # Only the most frequent client errors are listed.
     # `crash_points` lists the store's file system calls, and how often a node was crashed at each of them.
@@ -123,6 +123,9 @@ def result_from_analysis(scenario: Scenario, log: RunLog, analysis: RunAnalysis,
 
 
 def sum_faults_of_conclusive_runs(results: Sequence[RunResult]) -> FaultsByRole:
-    """Counts the faults that have hit each role in the passes and violations. The other runs have proved nothing."""
+    """Adds up, over several runs, how many faults have hit each kind of node (role).
+
+    Only runs that passed or found a violation count, because the other runs have proved nothing.
+    """
     conclusive = [result for result in results if result.outcome in {Outcome.PASS, Outcome.VIOLATION}]
     return sum_faults_by_role([result.faults_by_role for result in conclusive])

@@ -120,7 +120,8 @@ def _python_with_revision(build: str) -> Iterator[tuple[list[str], dict[str, str
     source = resolve_build(build, "sim").source
     assert source is not None, "a git revision is always unpacked into a folder"
     with tempfile.TemporaryDirectory(prefix="splitbrain-") as folder:
-        # A temporary copy of Splitbrain is built from symlinks. Its `raftnode` links to the requested git revision.
+        # Build a temporary copy of the Splitbrain package from symlinks. Only its `raftnode` folder points to the
+        # requested git revision.
         package = Path(folder, "splitbrain")
         package.mkdir()
         for entry in (PROJECT_ROOT / "packaging" / "splitbrain").iterdir():

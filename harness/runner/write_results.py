@@ -136,15 +136,15 @@ def _write_check_files(
 
 
 def _timeline_lines_for_violations(log: RunLog, analysis: RunAnalysis) -> Iterator[dict[str, Any]]:
-    """Yields a timeline entry (a line of cluster.jsonl) for each violation that has a known time.
+    """Yields a line for cluster.jsonl for each violation, so that the report's timeline can show it.
 
-    These are the violations that were found in the nodes' logs, replicas or Raft events.
+    This covers violations that were found in the nodes' log files, by comparing replicas, or in Raft events.
     """
     for finding in analysis.findings_of_checks(Check.LOG, Check.REPLICAS):
         evidence = ": ".join(finding.lines[:2])
         yield _violation_timeline_line(max(0, finding.at_ns or 0), finding.node, finding.check, evidence)
-    # Nodes stamp their events with the host's clock, but the timeline counts from the start of the run. The time of the
-    # first election is known on both scales, so it gives the offset between them.
+    # Nodes stamp their events with the machine's clock, but the timeline counts from the start of the run. The first
+    # election was recorded with both clocks, so it gives the offset between them.
     election = analysis.raft.first_election
     run_time_by_election = {(node, str(term)): at_ns for at_ns, node, term in log.elections}
     if election is None or (election.node, election.message) not in run_time_by_election:
@@ -246,8 +246,8 @@ def _unix_time_of_failure(folder: Path) -> float:
         failure_ns = run.broken_invariant.at_ns
     else:
         failure_ns = end_ns
-    # `failure_ns` counts from the start of the run. To convert it, the Unix time of the run's end is needed, and the
-    # modification time of the history file provides that.
+    # Convert `failure_ns`, which counts from the start of the run, to Unix time. The history file was last modified at
+    # the end of the run, so count backwards from its modification time.
     history = folder / "history.jsonl"
     end_unix_time = (history if history.exists() else folder).stat().st_mtime
     return end_unix_time - (end_ns - failure_ns) / SECOND
