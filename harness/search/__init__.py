@@ -1,8 +1,9 @@
-"""Chooses the faults of `--faults chaos` on real nodes, and prefers those that earlier runs have tried least.
+"""Plans the faults for `--faults chaos` on real nodes, preferring faults that earlier runs have tried least.
 
-The runs against one store thereby form a search for bugs. The search history records what those runs have tried.
+A file called the search history records which faults have been tried on a store. Each run uses it as follows:
 
-`chaos_planner.py` makes a schedule from the search history. After the run, `extract_tried_faults.py` extracts what was
-tried, `search_history_file.py` adds that to the history on disk, and `fault_coverage.py` summarizes the history for the
-user.
+1. `chaos_planner.py` reads the history and plans the run's faults.
+2. After the run, `extract_tried_faults.py` works out which faults were really tried.
+3. `search_history_file.py` adds those faults to the history.
+4. `fault_coverage.py` summarizes the history for the user.
 """

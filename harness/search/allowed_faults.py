@@ -1,6 +1,7 @@
-"""Lists the faults among which `--faults chaos` chooses on real nodes, by names such as `kill:leader`.
+"""Lists the faults that `--faults chaos` may inject on real nodes.
 
-In such a name, `kill` is the fault type and `leader` is the variant. This module calls the whole name a kind.
+Faults have names such as `kill:leader`, where `kill` is the fault type and `leader` is the variant. The code calls the
+full name a "kind".
 """
 
 from __future__ import annotations
@@ -28,7 +29,8 @@ from splitbrain.harness.faults.partition import PARTITION
 from splitbrain.harness.faults.version_change import VERSION
 from splitbrain.harness.topology import Topology
 
-# With one node, `kill:one` and `kill:all` are the same fault, so a type uses only the first of these that it has.
+# In a cluster of one node, all of these targets mean that node. For example, `kill:one` and `kill:all` are the same
+# fault. To avoid duplicates, each fault type uses only the first target in this list that it supports.
 SINGLE_NODE_TARGETS = ("one", "all", "leader", "majority", "minority")
 
 
@@ -49,7 +51,7 @@ def excluded_fault_types(plan: Plan, unavailable_types: Collection[str] = ()) ->
     """
     excluded = {fault_type for fault_type in SCHEDULABLE_TYPES if not fault_fits_cluster(fault_type, plan.nodes)}
     if len(plan.roles) > 1:
-        # Even with only two nodes, one role can be cut off from the other.
+        # Allow partitions even in a cluster of two nodes, because one kind of node (role) can be cut off from another.
         excluded.discard(PARTITION.name)
     excluded.update(unavailable_types, (name[1:] for name in plan.faults if name.startswith("-")))
     if not plan.other_build:
@@ -87,7 +89,11 @@ def allowed_fault_kinds(plan: Plan, unavailable_types: Collection[str] = ()) -> 
 
 
 def list_kinds_added_to_chaos(plan: Plan, unavailable_types: Collection[str] = ()) -> list[list[str]]:
-    """Returns the kinds for each aimed name in `--faults`, and for each named kind of a custom fault."""
+    """Returns the extra faults that the user has requested in `--faults`, as one list of variants per name.
+
+    A name is included if it targets a particular node or role, as `kill:app` does, or if the user has defined that
+    fault.
+    """
     groups = []
     for name in plan.faults:
         fault_type = parse_fault_type_from_name(name)
@@ -101,7 +107,10 @@ def list_kinds_added_to_chaos(plan: Plan, unavailable_types: Collection[str] = (
 
 
 def _spread_kinds_over_roles(fault_type: str, kinds: Sequence[str], topology: Topology) -> list[str]:
-    """Turns kinds such as `kill:one` into a kind for each role that they suit, such as `kill:app:one`."""
+    """Expands fault names into one name for each suitable group of nodes (role).
+
+    For example, `kill:one` may become `kill:app:one` and `kill:db:one`.
+    """
     if fault_type == PARTITION.name:
         return _list_aimed_kinds(fault_type, topology)
     groups = spread_over_roles(fault_type, [kind.partition(":")[2] for kind in kinds], topology)
@@ -135,7 +144,7 @@ def unused_opt_in_faults(plan: Plan, unavailable_types: Collection[str] = ()) ->
         if kind in plan.faults or fault_type in excluded:
             continue
         if (fault_type, variant) == (CRASH.name, MINORITY_VARIANT):
-            # `crash:minority` is a subset of the default crash faults, so suggesting it would add no coverage.
+            # Do not suggest `crash:minority`, because the default crash faults already include it.
             continue
         if fault_type == COMPOUND.name:
             compound = COMPOUND_FAULTS[variant]
@@ -160,7 +169,8 @@ def equivalent_fault_names(kind: str, node_count: int) -> list[str]:
 def fault_kind_name(fault: Fault) -> str:
     """Returns a fault's name such as `kill:leader`, or only its type such as `kill` if the variant is unknown."""
     if fault.parameters.get("phase") == NodePhase.FIRST_START:
-        # A crash during a node's first start is not scheduled, so it does not count as a try of, say, `crash:kill`.
+        # A crash during a node's first start happens outside the normal fault schedule. Return only its type, so that
+        # it is not counted as a test of a scheduled variant such as `crash:kill`.
         return fault.family
     if variant := fault.parameters.get(VARIANT_PARAMETER):
         return f"{fault.family}:{variant}"

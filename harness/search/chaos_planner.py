@@ -1,12 +1,13 @@
-"""Generates the fault schedule of `--faults chaos` on real nodes. Prefers faults that earlier runs have tried least.
+"""Plans the fault schedule of `--faults chaos` on real nodes, preferring faults that earlier runs have tried least.
 
-The schedule is a sequence of time slots, called episodes. An episode holds either one scripted fault or a mixture. A
-scripted fault, such as `crash` or `compound`, has several steps and never overlaps another fault. A mixture is a group
-of up to three ordinary faults that overlap, such as a partition, a kill and a clock skew.
+The schedule is a sequence of time slots, which the code calls episodes. Each slot holds one of the following:
 
-Each scripted fault type gets a fixed share of the time, summed over all runs, and so do the mixtures.
+- One multi-step fault, such as `crash` or `compound`, which never overlaps another fault.
+- A "mixture" of up to three simple faults that overlap, such as a partition, a kill and a clock skew.
 
-The schedule depends only on the plan, its seed and the search history, which records what earlier runs have tried.
+`TIME_SHARES` says how the testing time of all runs is divided among these.
+
+The schedule depends only on the run's settings, its seed, and the record of what earlier runs have tried.
 """
 
 from __future__ import annotations
@@ -41,11 +42,13 @@ from splitbrain.harness.util.units import SECOND
 
 MIXTURE = "mixture"
 TIME_SHARES = {"compound": 0.40, "crash": 0.35, MIXTURE: 0.20, "maintenance": 0.05}
-# There are only a dozen compound faults, but about a hundred file system calls at which a node can be crashed.
-# After this much testing in total, compound faults would only repeat, so crashes at untried calls get most of the time.
+# After this many seconds of testing over all runs, most of the time goes to crashing nodes at file system calls that
+# have not been tried yet. There are about a hundred such calls. By contrast, there are only a dozen scripted scenarios
+# (`compound` faults), so those would just repeat.
 FAVOR_CRASH_POINTS_AFTER_SECONDS = 120.0
 SHARES_WITH_UNTRIED_POINTS = {"compound": 0.27, "crash": 0.60, MIXTURE: 0.10, "maintenance": 0.03}
-# A fault type that earlier runs excluded is behind on testing time. Catching up may take at most this share of a run.
+# The planner favors fault types that have had too little testing time, for example because earlier runs excluded them.
+# A type may use at most this fraction of a run to make up for that.
 MAX_CATCH_UP_SHARE = 0.3
 
 # Most faults expose a bug only if leadership or data moves while they are active. So each group of overlapping faults
@@ -54,7 +57,8 @@ FAILOVER_FAULT_TYPES = ("partition", "kill", "power", "pause")
 # A run corrupts the data of at most one node, because a second damaged node could cost the cluster its majority.
 ONCE_PER_RUN_FAULT_TYPES = frozenset({"rot"})
 FAULTS_PER_MIXTURE = 3
-# A fault type that has never had an effect, such as disk stalls without syncs, is chosen this many times less often.
+# A fault type that has never had any effect is chosen this many times less often. For example, stalling the disk has no
+# effect on a store that never calls fsync.
 NO_EFFECT_WEIGHT = 10
 # Faults that the user has explicitly enabled start after this share of the run, when the store holds some data.
 OPT_IN_KINDS_AFTER_SHARE = 0.2
@@ -64,8 +68,8 @@ WARM_UP_SECONDS = 0.5
 GAP_AFTER_MIXTURE_SECONDS = 0.3
 # A multi-step fault such as `crash` has no fixed duration. This estimate is used until a run has measured one.
 ASSUMED_SCRIPT_SECONDS = 4.0
-# Multi-step faults may finish early. To avoid running out of faults, the plan covers this multiple of the run's length.
-# If the run ends before all planned faults have started, the remaining faults are skipped.
+# Multi-step faults may finish early, which would leave the end of the run without faults. So the planner schedules
+# faults for this many times the run's length. Faults that have not started when the run ends are skipped.
 OVERBOOKING_FACTOR = 1.5
 
 
@@ -75,13 +79,15 @@ def plan_chaos_schedule(
     """Returns the fault schedule of a run, without the fault types that are unavailable on this cluster."""
     kinds_by_type = allowed_fault_kinds(plan, unavailable_types)
     planner = _EpisodePlanner(plan, search_history, kinds_by_type)
-    # Every run includes each aimed and each custom fault, which would otherwise be just one of many in the mixtures.
+    # Schedule user-defined faults, and faults that the user has directed at a particular node or role, in every run.
+    # Otherwise they would compete with all other faults, and might not be chosen.
     added_kinds = [kinds[plan.seed % len(kinds)] for kinds in list_kinds_added_to_chaos(plan, unavailable_types)]
     custom_kinds = [kind for name in plan.custom_faults for kind in kinds_by_type.get(name, ())]
     required_kinds = [*added_kinds, *enabled_opt_in_faults(plan, unavailable_types), *custom_kinds]
     faults = planner.plan_all_episodes(list(dict.fromkeys(required_kinds)))
     if PAUSE.name in excluded_fault_types(plan, unavailable_types):
-        # Pauses are ruled out, so crash faults skip `promote`, which pauses nodes to get the crashed one elected.
+        # The `promote` option of a crash fault pauses other nodes, so that the restarted node wins the next election.
+        # This run must not pause nodes, so remove the option.
         faults = [
             copy_fault_without_parameters(fault, "promote") if fault.family == CRASH.name else fault for fault in faults
         ]
@@ -93,7 +99,8 @@ def _episode_type_of(fault_type: str) -> str:
 
 
 def _select_time_shares(search_history: SearchHistory) -> Mapping[str, float]:
-    # Crashes during a node's first start need no extra time in the schedule, because every run tries one anyway.
+    # Check whether there are file system calls at which no node has been crashed yet. Ignore the calls of a node's
+    # first start, because those are tested at cluster startup, outside this schedule.
     phases = [
         record for _, phase, record in search_history.crash_points.list_phases() if phase is not NodePhase.FIRST_START
     ]
@@ -106,12 +113,10 @@ def _select_time_shares(search_history: SearchHistory) -> Mapping[str, float]:
 def _compute_weighted_time_used(
     search_history: SearchHistory, fault_types: Iterable[str], max_lag_seconds: float
 ) -> dict[str, float]:
-    """Returns a score for each group of faults, so that the planner can pick the group that is furthest behind.
+    """Returns a score for each group of faults. The group with the lowest score is the most in need of testing.
 
-    Each group is entitled to a share of the testing time (`TIME_SHARES`). Its score is the seconds that it has used in
-    all runs, divided by that share. For example, 70 s of `crash` faults at a share of 0.35 give 200.
-
-    Low scores are raised so that no group needs more than `max_lag_seconds` to catch up with the highest score.
+    Each group should get a fixed share of the testing time (`TIME_SHARES`). Its score is the seconds that it has used
+    in all runs, divided by that share. For example, 70 s of `crash` faults at a share of 0.35 give a score of 200.
     """
     shares = _select_time_shares(search_history)
     weighted_seconds: dict[str, float] = defaultdict(float)
@@ -121,6 +126,8 @@ def _compute_weighted_time_used(
         weighted_seconds[episode_type] += (
             search_history.stats_of_fault_type(fault_type).seconds / overlap / shares[episode_type]
         )
+    # Keep a neglected group from taking over a whole run. Raise its score so that `max_lag_seconds` of testing are
+    # enough to reach the highest score.
     highest = max(weighted_seconds.values(), default=0.0)
     return {
         episode_type: max(seconds, highest - max_lag_seconds / shares[episode_type])
@@ -171,9 +178,9 @@ class _EpisodePlanner:
         return faults
 
     def _plan_least_used_episode(self, start_ns: int) -> tuple[str, list[Fault]]:
-        """Plans the next time slot for the group of faults that is furthest behind its share of the testing time.
+        """Plans the next faults, taking them from the group of faults that has had the least testing for its share.
 
-        Returns the name of the group, which is a key of `TIME_SHARES`, and the planned faults.
+        `TIME_SHARES` lists the groups and their shares of the time. Returns the group's name and the planned faults.
         """
         episode_type = self._pick_lowest_scoring(self._weighted_time_used, self._weighted_time_used)
         if episode_type == MIXTURE:
@@ -185,7 +192,8 @@ class _EpisodePlanner:
         candidates = [fault_type for fault_type in self._kinds_by_type if self._can_join_mixture(fault_type)]
         faults: list[Fault] = []
         while candidates and len(faults) < FAULTS_PER_MIXTURE:
-            # The first fault is preferably one that causes a failover, such as a kill. The rest preferably are not.
+            # For the first fault, prefer a type that causes a failover, such as a kill. For the others, prefer types
+            # that do not.
             wants_failover = not faults
             preferred = [name for name in candidates if (name in FAILOVER_FAULT_TYPES) == wants_failover]
             fault_type = self._pick_lowest_scoring(preferred or candidates, self._weighted_attempts_by_type())
@@ -241,7 +249,10 @@ class _EpisodePlanner:
         return stats.seconds / stats.attempts
 
     def _truncate_episode(self, episode: Sequence[Fault]) -> list[Fault]:
-        """Shortens the first planned faults so that they fit into a very short run. Drops those that start too late."""
+        """Makes the given faults end by the deadline for faults, and drops those that would start after it.
+
+        This is needed if a run is so short that not even its first faults fit.
+        """
         end_ns = self._plan.faults_end_ns
         started = [fault for fault in episode if isinstance(fault.at, int) and fault.at < end_ns]
         return [msgspec.structs.replace(fault, until=end_ns) for fault in started]

@@ -42,8 +42,8 @@ def build_search_run_record(log: RunLog, analysis: RunAnalysis, fingerprint: str
         role = log.role_of_fault(culprit).name
         failed_point = FailedCrashPoint(NodePhase(culprit.parameters["phase"]), culprit.parameters["point"], role)
     if is_checked:
-        # Later runs avoid a crash that was blamed for a violation, so that they can find other bugs.
-        # No crash is blamed for mere errors in a node's log, since those do not end a run and often have other causes.
+        # Find the crash that probably caused the violation. Later runs avoid that crash, so that they can find other
+        # bugs. Errors in a node's log are ignored here, because they do not end a run and often have other causes.
         disruptive = [finding for finding in violations if finding.check != Check.LOG]
         crash_attempts = _mark_failed_crash_attempts(log, _guess_culprit_fault(disruptive, log, analysis))
     else:
@@ -61,7 +61,7 @@ def _list_damaged_files(log: RunLog) -> list[DamagedFile]:
 
 
 def _blame_last_crash_of_aborted_run(log: RunLog) -> list[CrashAttempt]:
-    """Returns the last crash of an aborted run, marked as failed, in a list. The list is empty if there is none.
+    """Returns a list with the last injected crash of an aborted run, marked as failed, or [] if there is none.
 
     That crash may have caused the abort, so later runs should avoid it.
     """
@@ -72,10 +72,10 @@ def _blame_last_crash_of_aborted_run(log: RunLog) -> list[CrashAttempt]:
 
 
 def _mark_failed_crash_attempts(log: RunLog, culprit: Fault | None) -> list[CrashAttempt]:
-    """Returns the crash attempts, with `failed` set on the crashes that probably caused a violation.
+    """Returns the run's attempts to crash a node, with `failed` set on those that probably caused a violation.
 
-    `culprit` is the fault that is suspected of the violation. It may have crashed a node at several file system calls,
-    and any of these crashes may have done the damage. So the latest attempt at each of those calls is marked.
+    `culprit` is the fault that is suspected of causing the violation. One fault can crash a node several times, at
+    different file system calls. Any of these crashes may be to blame, so the most recent crash at each call is marked.
     """
     attempts = log.crash_visits
     crashes = crashes_from_parameters(culprit.parameters) if culprit else []
@@ -100,9 +100,12 @@ def _list_fault_attempts(log: RunLog, culprit: Fault | None, *, is_checked: bool
             duration_ns = max(step.at for step in log.fault_steps) - start_ns
         if isinstance(fault.at, int) and isinstance(fault.until, int):
             if start_ns >= culprit_start_ns:
-                # Only the planned time counts, or waiting for a broken store would use up this fault type's budget.
+                # The store may already have been broken, so this fault may have waited long for a recovery. Record only
+                # its planned duration. Otherwise, later runs would consider this fault type well tested and choose it
+                # less often.
                 duration_ns = 0
-            # At least the planned duration counts, because the next fault does not start sooner if this one ends early.
+            # Record at least the planned duration. A fault that ends early still uses up its whole time slot, because
+            # the next fault does not start sooner.
             duration_ns = max(duration_ns, fault.until - fault.at)
         # A scripted fault that was aborted never reached the state that it tests, so it does not count as tried.
         was_aborted = any(step.evidence.get("completed") is False for step in steps)

@@ -57,7 +57,8 @@ class SearchCoverage(msgspec.Struct, frozen=True):
     since_change: SearchTotals | None = None
     # These kinds of faults suit the store, but run only if the user names them.
     on_request: list[str] = []
-    # This counts, over all runs, each known pair of a kind of damage and a kind of file, such as `truncate wal/*.wal`.
+    # How often each kind of file damage has been tried in all runs. A key names the damage and the files, such as
+    # `truncate wal/*.wal`.
     damaged_files: dict[str, int] = {}
 
 
