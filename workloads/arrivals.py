@@ -1,17 +1,13 @@
 """Schedules generated operations: decides when each one is invoked, by which worker, and with which timeouts.
 
-Like the generators, this module reads no clock; the time is an argument.
-
-Each operation gets two random timeouts: one in total, and one per attempt. Some bugs show only in what an old leader
-tells its waiting clients when a partition ends. With fixed timeouts, all of those clients would give up together, and
-often none would be left by then.
+This module reads no clock. The caller passes in the time.
 
 On real nodes, some clients have special roles:
 
-- A few clients wait longer than the store's internal timeouts. Only they see the responses that the store sends after
-  those timeouts expire.
-- One client at each node only reads. A partitioned node may serve stale reads, but the other clients would rarely
-  notice, because they are stuck in writes that wait for a majority.
+- A few clients use very long timeouts. Only these clients wait long enough to see how the store responds after its own
+  internal timeouts expire.
+- One client at each node only reads. During a partition, most clients are stuck in writes that wait for a majority. The
+  read-only client keeps reading, so it can notice stale reads.
 """
 
 from __future__ import annotations
@@ -63,7 +59,12 @@ class Load(Protocol):
 
 
 class TimeoutSampler:
-    """Samples random client timeouts around the means `operation_ms` and `attempt_ms`."""
+    """Picks random client timeouts around the means `operation_ms` and `attempt_ms`.
+
+    Random timeouts help to find bugs in the responses that an old leader sends when a partition ends. Only clients that
+    are still waiting see those responses. With fixed timeouts, the waiting clients would all give up at the same
+    moment, often before the partition ends.
+    """
 
     def __init__(
         self, seed: int, operation_ms: int, attempt_ms: int, long_timeout_workers: Collection[int] = ()
@@ -74,7 +75,7 @@ class TimeoutSampler:
         self._long_timeout_workers = long_timeout_workers
 
     def sample(self, worker: int) -> tuple[int, int]:
-        """Returns the timeouts in milliseconds for a whole operation of this worker and for a single attempt."""
+        """Returns the timeouts for this worker's next operation, in milliseconds: (total, per attempt)."""
         deadline_ms = round(self._operation_ms * self._uniform(0.7, 1.3))
         attempt_ms = round(self._attempt_ms * self._uniform(0.5, 1.5))
         if worker in self._long_timeout_workers:

@@ -1,8 +1,8 @@
 """The bank workload: clients transfer money between accounts and read all balances.
 
-The total must stay constant, and no balance may become negative. For example, an account holds $100, and two
-withdrawals reach two replicas at nearly the same time. If each replica checks the balance independently, both
-withdrawals are approved.
+The total must stay constant, and no balance may become negative. For example, an account holds $100, and two clients
+each withdraw $60 at different replicas. If each replica checks the balance on its own, both withdrawals succeed, and
+the balance drops to -$20.
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ from splitbrain.workloads.keys import KeyedGenerator
 from splitbrain.workloads.workload import Workload
 
 NAME = "bank"
-# The checker must try out which timed-out transfers took effect, and that gets slow in a long history. So only a few
-# keys are in use at a time, and each is replaced by a new one after a limited number of operations.
+# The checker is slow on a long history, because it must guess which of the timed-out transfers took effect. To keep
+# each key's history short, a key is replaced by a new one after USES_PER_KEY operations.
 ACTIVE_KEYS = 2
 USES_PER_KEY = 60
 ACCOUNTS = tuple(f"account-{number}" for number in range(5))

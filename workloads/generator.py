@@ -27,13 +27,13 @@ def is_read(f: str, value: Any) -> bool:
 
 
 class Op(msgspec.Struct, frozen=True):
-    """An operation to invoke, or a completed one if `type` is "ok", "fail" or "info".
+    """An operation that a client should invoke, or the result of one. A result has the `type` "ok", "fail" or "info".
 
-    `value` is the argument: the new value for a write, [expected, new] for a cas, the element for an append and None
-    for a read. In the completion of a successful read, it is the value that was read.
+    `value` is the operation's argument, such as the value to write, or [expected, new] for a cas. In the result of a
+    successful read, `value` is the value that was read.
 
-    In a completion, `process` is the client process that invoked the operation. A generator sets it only if one
-    particular process has to invoke the operation.
+    `process` identifies the client that invoked the operation. A generator sets `process` only if the operation must be
+    sent by one particular client.
     """
 
     workload: str

@@ -1,7 +1,12 @@
-"""Checks a history against the invariants of an `InvariantWorkload`. This needs no search for an order.
+"""Checks a history against the user-defined invariants of an `InvariantWorkload`.
 
-A broken invariant makes the history invalid. Otherwise, a bug in an invariant is an error, and an invariant that was
-never evaluated makes the verdict unknown.
+The check only evaluates assertions, and does not search for an order of the operations. The first case that applies
+decides the result:
+
+1. An invariant does not hold: the history is invalid.
+2. An invariant's own code has a bug: `InvariantError` is raised.
+3. An invariant was never evaluated: the verdict is unknown.
+4. Otherwise, the history is valid.
 """
 
 from __future__ import annotations
@@ -36,10 +41,11 @@ class Violation(NamedTuple):
 
 
 class UserInvariants(Model):
-    """Lets the checker evaluate a workload's invariants on a history that does not mark its final reads.
+    """A checker model that evaluates a workload's user-defined invariants on a history.
 
-    A read counts as final if it is the last one of its key, and began after all updates of that key had succeeded,
-    failed or been sent without a response.
+    The final invariant applies only to each key's final read, but the history does not say which read that is. So this
+    model takes the key's last successful read, provided that it began after all updates of the key had ended. An update
+    without a response counts as ended when it was sent.
     """
 
     name = MODEL_NAME
@@ -60,7 +66,10 @@ class UserInvariants(Model):
 
 
 def check_invariants(declaration: InvariantWorkload, history: History, final_positions: Collection[int]) -> Verdict:
-    """Evaluates all invariants. `final_positions` holds `Op.invoked` of the final reads. Raises `InvariantError`."""
+    """Evaluates all invariants on the history. Raises `InvariantError` if an invariant's own code has a bug.
+
+    `final_positions` identifies the reads at the end of the run, by the positions of their invocations in the history.
+    """
     stopwatch = BudgetMeter(Budget())
     evaluator = _Evaluator(declaration, final_positions)
     verdict = Verdict(verdict=VALID, model=MODEL_NAME, way=MODEL_NAME, operations=len(history))
@@ -97,7 +106,8 @@ class _Evaluator:
     def __init__(self, declaration: InvariantWorkload, final_positions: Collection[int]) -> None:
         self._declaration = declaration
         self._final_positions = final_positions
-        # The keys of both dicts are FINAL_INVARIANT, or the name of the operation that has the invariant.
+        # `errors` and `unevaluated` have at most one item per invariant. The key is the name of the invariant's
+        # operation, or FINAL_INVARIANT.
         self.errors: dict[str, InvariantError] = {}
         self.unevaluated = {
             name: f"the invariant of {name} was never evaluated, since no {name} succeeded"
@@ -185,7 +195,7 @@ def _explain_violations(verdict: Verdict, violations: Sequence[Violation]) -> No
 
 
 def _format_explanation(violations: Sequence[Violation]) -> str:
-    """Returns the user's message, and then one fact per line about the first violation of one assertion."""
+    """Describes the violations of one assertion: its message, the first wrong response, and how often it failed."""
     broken, op, is_final, _ = violations[0]
     lines = [broken.message, f"{text_formatting.capitalize_first(_describe_response(op))}."]
     subject = "The final invariant" if is_final else "The invariant"

@@ -1,4 +1,4 @@
-"""Calls one invariant of a user, and tells a broken invariant from a bug in the invariant's code."""
+"""Runs a user-defined invariant. Distinguishes a failed assertion from a bug in the invariant's own code."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class InvariantError(ModelError):
 
 
 class BrokenInvariant(NamedTuple):
-    """Describes a failed assertion in the user's words."""
+    """A failed assertion in a user-defined invariant, with its message and its location in the source."""
 
     message: str
     template: str | None

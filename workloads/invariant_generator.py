@@ -11,17 +11,19 @@ import msgspec
 from splitbrain.workloads.generator import Op
 from splitbrain.workloads.invariants import UNIQUE, InvariantWorkload
 
-# Resends share the load with new operations, so that they cannot crowd out the reads during an outage.
+# While requests are waiting to be sent again, this is the probability that the next operation is one of them. It is
+# below 1 so that new reads are still sent during an outage.
 RESEND_PROBABILITY = 0.5
 MAX_RESENDS = 8
 ARGUMENT_ENCODER = msgspec.json.Encoder(decimal_format="number")
 
 
 class InvariantGenerator:
-    """Spreads the declared operations over a changing set of keys, and repeats requests with an unknown outcome.
+    """Generates the operations of a user-defined workload, and sends requests with an unknown outcome again.
 
-    A key is used up by completed operations rather than by generated ones. While all clients are blocked, many
-    operations are generated and dropped, and they would use up keys that no client has touched.
+    Each key is replaced by a new one after a fixed number of operations. Only completed operations count towards that
+    number. While all clients are blocked, many operations are generated but never sent, and counting them would replace
+    keys that no client has used.
     """
 
     def __init__(self, seed: int, declaration: InvariantWorkload) -> None:
@@ -49,7 +51,7 @@ class InvariantGenerator:
         return Op(self._declaration.name, operation.name, key, arguments or None)
 
     def observe_dropped(self, op: Op) -> None:
-        """Keeps a resend for later if no client was free to send it."""
+        """Handles an operation that no client was free to send. If it was a retry, queues it again."""
         if op is self._last_resend:
             self._due_resends.appendleft(op)
 
@@ -60,7 +62,7 @@ class InvariantGenerator:
         request = Op(op.workload, op.f, op.key, op.value)
         identity = msgspec.json.encode(request)
         resend_count = self._resend_counts.get(identity, 0)
-        # A failed resend does not reveal the outcome of the first request, so the client tries again.
+        # If a retry fails, the first request may still have taken effect. The outcome is still unknown, so retry again.
         is_outcome_unknown = op.type == "info" or resend_count > 0
         if is_outcome_unknown and resend_count < MAX_RESENDS:
             self._resend_counts[identity] = resend_count + 1
@@ -79,7 +81,11 @@ class InvariantGenerator:
         self._key_count += 1
 
     def _draw_argument(self, name: str, values: Any) -> Any:
-        """Returns a value as the history records it, so that a replay and the invariants get the same one."""
+        """Picks a value for one argument of an operation.
+
+        The value is converted to JSON and back, because the history stores it as JSON. This way, the original run, a
+        replay and the invariants all see the same value.
+        """
         if values is UNIQUE:
             return f"{name}-{self._request_count}"
         value = values
@@ -91,7 +97,10 @@ class InvariantGenerator:
 
 
 def _replace_bytes_and_sets(value: Any) -> Any:
-    """Prepares a value for msgspec, which would write bytes in Base64, and a set in an order that varies by process."""
+    """Converts bytes to text and sets to sorted lists, in preparation for JSON encoding.
+
+    Otherwise, msgspec would write bytes as Base64, and would write sets in an order that differs between processes.
+    """
     if isinstance(value, bytes):
         return value.decode(errors="replace")
     if isinstance(value, dict):

@@ -21,15 +21,17 @@ from typing import Any
 Invariant = Callable[..., object]
 
 WORKLOAD_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_-]*")
-# Histories, reports and clients expect arguments of a fixed form in operations with these names.
+# Users may not give their operations these names. Splitbrain assumes that such operations are its built-in ones, and
+# expects their arguments in a fixed form.
 RESERVED_OPERATION_NAMES = frozenset({"cas", "drain", "receive", "transact", "txn"})
-# Operations with these names count as reads everywhere, so a timeout would be recorded as "had no effect".
+# Users may not give an update one of these names, because Splitbrain treats operations with these names as reads. An
+# update that timed out would then be wrongly recorded as "had no effect".
 RESERVED_READ_NAMES = frozenset({"read", "get", "contains", "peek"})
 RESERVED_ARGUMENT_NAMES = frozenset({"key", "node"})
 
 
 class Argument(enum.Enum):
-    """The arguments that the workload fills in."""
+    """Placeholders for an operation's arguments. The generator replaces them with real values."""
 
     UNIQUE = "unique"
 
@@ -39,7 +41,7 @@ UNIQUE = Argument.UNIQUE
 
 
 class Operation:
-    """Declares a call of the adapter's method `name`. Use one of the subclasses `Read` and `Update`."""
+    """The base class of `Read` and `Update`. `name` says which method of the adapter performs the operation."""
 
     resend = False
 
@@ -103,13 +105,13 @@ class Update(Operation):
     """Declares an operation that may change the state of its key.
 
     Args:
-        name: The adapter's method. It is called as `method(client, key, **arguments)`.
-        invariant: Is called with each response, and asserts what must be true of it. Further parameters receive the
-            arguments of the same name, or the `key`.
+        name: The name of the adapter's method, which is called as `method(client, key, **arguments)`.
+        invariant: A function that makes assertions about each successful response. Its first parameter is the response.
+        It may also take `key` or any of the operation's arguments, by name.
         resend: Whether a request with an unknown outcome is sent again with the same arguments.
-        weight: How often the operation is chosen, relative to the others.
-        arguments: For each argument `UNIQUE`, a range, list or tuple to choose from, a function that draws a value from
-            a `random.Random`, or a constant.
+        weight: How often the operation is chosen, relative to the other operations.
+        arguments: How to choose each argument's value. Pass a constant, or a range, list or tuple to pick from. You can
+        also pass a function that takes a `random.Random`, or `UNIQUE` for a new string in each request.
     """
 
     def __init__(
@@ -133,9 +135,10 @@ class InvariantWorkload:
 
     Args:
         name: The name of the workload. Its keys are NAME-0, NAME-1 and so on.
-        operations: The operations that clients send. The first `Read` without arguments is the final read.
-        final_invariant: Is called with each response to a final read, which follows the end of all faults. A second
-            parameter receives the updates of that key.
+        operations: The operations that clients send. They must include a `Read` without arguments. The first such
+        `Read` is also used to read every key at the end of the run, after all faults have ended.
+        final_invariant: A function that makes assertions about each of the reads at the end of the run. It takes the
+        response and, optionally, the list of all updates that were sent to the same key.
         keys: The number of keys that are in use at a time.
         operations_per_key: The number of operations after which a new key replaces an old one.
     """
@@ -212,7 +215,11 @@ def _matches_workload_name(value: object) -> bool:
 
 
 def _list_parameters(invariant: Invariant, subject: str) -> list[inspect.Parameter]:
-    """Returns the parameters of an invariant. Raises an error that starts with `subject` unless it has at least one."""
+    """Returns the parameters of an invariant function.
+
+    Raises TypeError if the invariant is not a plain function with at least one parameter. `subject` is the start of the
+    error message.
+    """
     is_deferred = inspect.iscoroutinefunction(invariant) or inspect.isgeneratorfunction(invariant)
     if is_deferred or not callable(invariant):
         raise TypeError(f"{subject} must be a plain function that asserts something, not {invariant!r}")

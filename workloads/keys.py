@@ -10,12 +10,12 @@ from splitbrain.workloads.generator import Op
 class KeyedGenerator:
     """Spreads operations randomly over a small, changing set of keys named `<prefix>0`, `<prefix>1` and so on.
 
-    `active` keys are in use at a time. A key is retired after `uses` operations, so that its history stays short
-    enough to check. The prefix must differ from those of all other workloads.
+    `active` is the number of keys in use at a time. A key is replaced after `uses` operations, so that its history
+    stays short enough to check. Each workload needs a different prefix.
 
-    Subclasses implement `next_op` with `_next_key`, `_new_value` and the seeded random number generator `_draw`.
-    Users copy the built-in generators, so these names must stay as they are. Simulated runs are reproduced from
-    their seeds, so changing the order of a generator's random draws changes every run that uses it.
+    Subclasses implement `next_op` with the helpers `_next_key`, `_new_value` and `_draw` (a seeded random number
+    generator). Do not rename these helpers, because users' generators rely on them. Also keep the order of the random
+    draws, or a seed would no longer reproduce the same simulated run.
     """
 
     def __init__(self, seed: int, workload: str, prefix: str, active: int, uses: int) -> None:
@@ -24,8 +24,8 @@ class KeyedGenerator:
         self._uses = uses
         self._draw = Random(f"{seed}/workload/{workload}")  # noqa: S311 - not used for cryptography
         self._key_count = 0
-        # A key is replaced by a new one after `uses` operations. The first keys get different shares of that number, so
-        # that they are not all replaced at the same time.
+        # Give the first keys different lifetimes, so that they are not all replaced at the same time. For example, with
+        # 3 keys and `uses=60`, they last for 20, 40 and 60 operations.
         self._remaining_uses = {self._new_key(): uses * (index + 1) // active for index in range(active)}
         self._last_value = 0
 

@@ -1,8 +1,9 @@
 """Lock workloads: clients acquire and release locks.
 
-A violation of mutual exclusion appears as an acquire that succeeds while the lock is held. The holder is named in the
-operation's value, so any client can release the lock on its behalf. The exception is a lock with fencing tokens, which
-belongs to the client process that acquired it.
+Mutual exclusion is violated if an acquire succeeds while another holder has the lock.
+
+Normally, each operation names the lock's holder in its value, so any client can release the lock for that holder. A
+lock with fencing tokens is different: only the client that acquired it can release it.
 """
 
 from __future__ import annotations
@@ -17,15 +18,15 @@ ACTIVE_KEYS = 5
 USES_PER_KEY = 60
 RELEASE_PROBABILITY = 0.5  # the probability of releasing a lock that is or may be held
 REACQUIRE_PROBABILITY = 0.4  # the probability that the holder of a reentrant lock acquires it again
-# At the end of a run, every lock is acquired once more, which shows whether it is still held. That acquire names this
-# holder. All other holder ids start at 1, so it cannot be confused with them.
+# At the end of a run, every lock is acquired once more to find out whether it is still held. This is the holder id for
+# that last acquire. All other holder ids are 1 or higher.
 FINAL_HOLDER = 0
 
 
 class LockGenerator(KeyedGenerator):
-    """Generates acquires and releases.
+    """Generates operations that acquire and release locks.
 
-    With `again`, the lock is reentrant: its holder may acquire it again. With `own`, only the client process that
+    If `again` is true, the lock is reentrant: its holder may acquire it again. If `own` is true, only the client that
     acquired a lock can release it.
     """
 

@@ -33,8 +33,8 @@ class WorkloadMix:
         else:
             self._first_ops[name].setdefault(op.key, op)
         if op.workload != name:
-            # A user may define a workload as a renamed copy of another. Its generator still labels operations with the
-            # original name, so replace that.
+            # A user-defined workload may be a renamed copy of another workload. Its generator then still puts the
+            # original name on each operation, so correct the name here.
             return replace(op, workload=name)
         return op
 
@@ -42,7 +42,7 @@ class WorkloadMix:
         self._generators[op.workload].observe(op)
 
     def observe_dropped(self, op: Op) -> None:
-        """Reports that no worker could send an operation, if its generator has a method for that."""
+        """Tells the operation's generator that no worker could send it, if the generator has `observe_dropped`."""
         generator = self._generators[op.workload]
         if hasattr(generator, "observe_dropped"):
             generator.observe_dropped(op)

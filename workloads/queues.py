@@ -21,7 +21,7 @@ FIRST_OFFSET = 0  # A poll from this offset reads the whole log.
 
 
 class PileGenerator(KeyedGenerator):
-    """Generates queue or stack operations. `puts` and `takes` are their names, such as "push" and "pop"."""
+    """Generates queue or stack operations. `puts` and `takes` name the two operations, such as "push" and "pop"."""
 
     def __init__(self, seed: int, workload: str, prefix: str, puts: str, takes: str) -> None:
         super().__init__(seed, workload, prefix, ACTIVE_KEYS, USES_PER_KEY)

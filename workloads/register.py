@@ -1,16 +1,16 @@
 """Register workloads: clients read, write and compare-and-set several independent keys.
 
-Every written value is unique, so a read identifies the write that it observed. A cas expects the value that was last
-observed at its key, so about half of them succeed and concurrent ones compete.
+Every written value is unique, so each read shows which write it saw. A cas expects the value that was last seen at its
+key. About half of them succeed.
 
 The variants are:
 
 - `hot-key` makes all clients compete for one key.
-- `cas` changes values almost only by cas, so a single cas that wrongly takes effect breaks the chain of values.
+- `cas` uses cas for almost all updates. Each value then follows from the previous one, so one wrong cas is noticed.
 - `stale` reads a node's local state, without contacting other nodes.
 - `kv` uses many keys and also deletes them.
-- `pair` stores each register in two keys, which transactions write and read together. Each key alone would look
-  correct. A partly applied transaction appears as a read of two different halves, a value that no client wrote.
+- `pair` stores each register in two keys, which transactions write and read together. If a transaction is only partly
+  applied, a read finds different values in the two keys.
 """
 
 from __future__ import annotations

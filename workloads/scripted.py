@@ -1,10 +1,10 @@
 """Replays the operations of an earlier run, at the same times and by the same workers.
 
-A history records the time, worker and timeouts of each invocation, so a replay makes no random choices. That means that
-any operation can be left out without changing the others. In the simulator, a full replay repeats the original run
+The history records the time, worker and timeouts of each operation, so a replay makes no random choices. Leaving out
+one operation therefore does not change the other operations. In the simulator, a full replay repeats the original run
 exactly.
 
-The reads at the end of the run are not replayed, but generated again for the keys that were used.
+The reads at the end of the run are not replayed. They are generated again for the keys that the replay used.
 """
 
 from __future__ import annotations
@@ -96,8 +96,8 @@ class ScriptedLoad:
     def _choose_invoking_process(self, planned: PlannedOp) -> int:
         """Returns the client process that must send the operation, or `ASKED_BY_ANYBODY` if any process may.
 
-        Some locks can be released only by the process that acquired them. Another process may win the lock in the
-        replay than in the original run, so a release goes to whichever process holds the lock now.
+        Some locks can be released only by the process that acquired them. In a replay, a different process may win the
+        lock. So the release is sent by the current holder, and not by the holder in the original run.
         """
         if planned.f == "release" and WORKLOADS[planned.workload].owned:
             return self._lock_owners.get(planned.key, NO_PROCESS)

@@ -1,7 +1,8 @@
 """Set workloads: clients add elements and read the whole set, or add, remove and look up single elements.
 
-`g-set` and `broadcast` come from Maelstrom and share a model. The first adds elements to a set, and the second sends
-messages that must reach every node. In both, nodes may lag behind, but each node must hold every element at the end.
+Two of them come from Maelstrom and are checked in the same way. `g-set` adds elements to a set, and `broadcast` sends
+messages that must reach every node. Nodes may lag behind during the run, but each node must hold every element at the
+end.
 """
 
 from __future__ import annotations
@@ -69,8 +70,8 @@ SET = Workload(
     make=lambda seed: GrowingGenerator(seed, "set"),
     update="add",
     key="set",
-    # After healing all faults, the harness adds an element to check that writes work again. It is negative, so it
-    # differs from all elements that the generator adds.
+    # After healing all faults, the harness adds one more element to check that writes work again. That element is a
+    # negative number, so it cannot collide with the generator's elements.
     value=lambda number: -number,
     asked_as={"read": "members"},
 )

@@ -17,7 +17,8 @@ from splitbrain.workloads.keys import KeyedGenerator
 from splitbrain.workloads.workload import Workload
 
 NAME = "txn-list-append"
-# A transaction lists the keys that it uses in its value. But every `Op` must have a `key`, so it gets this placeholder.
+# A placeholder for `Op.key`, which every operation must have. A transaction's real keys are in its steps, in
+# `Op.value`.
 KEY = "txn"
 ACTIVE_KEYS = 6
 USES_PER_KEY = 80
@@ -30,8 +31,8 @@ READS_PER_FORK_GROUP = 8
 
 ACTIVE_PAIRS = 2
 USES_PER_PAIR = 150
-# The `multi` workload writes values from 1 to this number. Repeated values are fine, because its checker tries out
-# orders of transactions and does not need to trace each read to one write.
+# The `multi` workload writes values from 1 to this number. Values need not be unique, because the checker for this
+# workload searches for a valid order of the transactions. It does not have to match each read to one write.
 DISTINCT_VALUES = 5
 
 Step = list[Any]

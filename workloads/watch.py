@@ -1,15 +1,16 @@
 """The watch workload: clients write and delete keys with a common prefix, and read the store's change feed.
 
-The clients of each node share three watchers, which keep their streams open between operations
-(`harness/adapters/watchers.py`). The value of a `watch` operation names a watcher, and says whether it reconnects:
+A watcher keeps a stream of changes open between operations (`harness/adapters/watchers.py`). The clients of each node
+share three watchers, which look for different bugs:
 
-| watcher | behaviour | finds bugs in |
+| watcher | behaviour | tests |
 |---|---|---|
-| 0 | keeps its stream until that fails | streams that stay open during partitions and snapshots |
-| 1 | often resumes after its last event | the start of a stream, also at another node |
+| 0 | reconnects only if its stream fails | streams that stay open during partitions and snapshots |
+| 1 | often reconnects, and resumes after its last event | resuming a stream, possibly at another node |
 | 2 | often jumps to an earlier or a future revision | catching up, and compaction |
 
-Jumps are relative to the newest revision that the node's watchers have seen, so a replay can repeat them.
+A `watch` operation says which watcher to use, and whether to reconnect. A jump is an offset, such as -50, from the
+newest revision that the node's watchers have seen. An absolute revision might not exist when the run is replayed.
 """
 
 from __future__ import annotations
@@ -24,7 +25,8 @@ from splitbrain.workloads.workload import Workload
 WATCH_GUARANTEES = "ordered and complete watches"
 KEY_PREFIX = "watched."
 WATCHERS = (STEADY_WATCHER, RESUMING_WATCHER, JUMPING_WATCHER) = (0, 1, 2)
-# Each key changes only a few times. In a store that keeps only a key's last value, a watch may skip all earlier ones.
+# Use many keys, and change each only a few times. Some stores keep only the last value of a key, and their watches may
+# skip the earlier values. If keys changed often, such a watch could legally skip most events.
 ACTIVE_KEYS = 12
 USES_PER_KEY = 4
 WATCH_PROBABILITY = 0.35
@@ -58,9 +60,10 @@ class WatchGenerator(KeyedGenerator):
 
 class WatchWorkload(Workload, frozen=True):
     def final_ops(self, asked: Iterable[tuple[str, Any]]) -> list[Op]:
-        """Returns one delete, which shows that a node serves again. An idle watch would not show that.
+        """Returns a single delete, which is sent to each node at the end of the run to check that the node works.
 
-        The keys are not read. Instead, the watchers must catch up (`harness/driver/await_watchers.py`).
+        A watch cannot check that, because a working watch also returns nothing while no key changes. No keys are read
+        at the end. Instead, the harness waits for the watchers to catch up (`harness/driver/await_watchers.py`).
         """
         return [Op(self.name, self.final, f"{KEY_PREFIX}end")]
 
@@ -73,7 +76,7 @@ WATCH = WatchWorkload(
     make=WatchGenerator,
     update="write",
     asked_as={"watch": "watch-changes"},
-    promise=WATCH_GUARANTEES,  # The history is checked in full, even if the store's reads may be stale.
+    promise=WATCH_GUARANTEES,  # Watches must be ordered and complete even if the store allows stale reads.
     final="delete",
     answers=frozenset({"write", "delete", "watch"}),
     reads=frozenset({"watch"}),

@@ -95,9 +95,9 @@ class Workload(msgspec.Struct, frozen=True):
         return self.asked_as.get(f, f)
 
     def final_ops(self, asked: Iterable[tuple[str, Any]]) -> list[Op]:
-        """Returns the operations, usually reads, that are sent to every node at the end of a run to check its state.
+        """Returns the operations, usually reads, that check the state of every node at the end of a run.
 
-        They cover all keys that the run used. `asked` holds the (key, value) of each operation in the run.
+        The returned operations cover every key in `asked`, which lists the (key, value) pairs that the run used.
         """
         values_by_key: dict[str, list[Any]] = {}
         for key, value in asked:
