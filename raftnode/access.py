@@ -1,9 +1,10 @@
 """Optional access control: TLS on both ports, mutual TLS between peers, and one bearer token shared by all clients.
 
-Peers are authenticated by node id and not by address, because an address may belong to a proxy. For example, the
-certificate of n2 must name `n2`, and that name must match both the id that was dialled and the id in the Hello. A
-connection must finish its TLS handshake within HANDSHAKE_TIMEOUT_SECONDS, and does not count towards the connection
-limit until then.
+A peer's certificate must name its node id, such as `n2`. Addresses are not checked, because an address may belong to a
+proxy. The id in the certificate must match the id that was dialled, and the id in the peer's Hello message.
+
+A TLS handshake must finish within HANDSHAKE_TIMEOUT_SECONDS. A connection counts towards the connection limit only
+after its handshake.
 """
 
 from __future__ import annotations

@@ -2,9 +2,6 @@
 
 Every error has the field `definite`. It is true only if the operation did not take effect and never will. Clients rely
 on it to record a failed operation as `fail` (no effect) or as `info` (unknown outcome).
-
-The class `Answers` lets a deliberately buggy version of the node replace one function of this module. `HONEST` holds
-the correct functions.
 """
 
 from __future__ import annotations
@@ -232,9 +229,9 @@ def timeout_response(request: Asked) -> HttpAnswer:
 
 @dataclass(frozen=True, slots=True)
 class Answers:
-    """The functions that build HTTP responses to completed and timed-out requests.
+    """Holds the functions that build HTTP responses, so that a deliberately buggy node can swap one of them.
 
-    They are fields so that a deliberately buggy version of the node can replace one of them.
+    `HONEST` is the instance with the correct functions.
     """
 
     applied: Callable[[Asked, Answer], HttpAnswer] = build_applied_command_response

@@ -1,8 +1,8 @@
 """The client's retry logic: which node to send a request to, when to retry, and how to interpret a response.
 
-This module does no I/O. A `Plan` is a generator that yields requests and pauses, and receives the result of each
-request. The clients in `client.py`, the harness's clients and the simulated clients all execute such plans, so they all
-make the same decisions.
+This module does no I/O. The logic is a generator (a `Plan`) that yields two kinds of instruction: "send this request"
+and "sleep". The caller performs each instruction and passes the result back. Real and simulated clients all run this
+code, so they retry in the same way.
 """
 
 from __future__ import annotations
@@ -72,12 +72,12 @@ class Got(msgspec.Struct, frozen=True):
     def is_final(self, method: str) -> bool:
         """Checks whether the client should stop retrying after this result.
 
-        The client stops if the operation was executed, the request was invalid, the node reported an internal error, or
-        a membership change failed because a new node did not catch up.
+        The client stops in these cases:
 
-        It also stops if a node says that a write timed out and certainly had no effect. Only a buggy node says that,
-        because the write could still be committed. The false claim must be recorded in the history for the checker to
-        find the bug, and a successful retry would replace it.
+        - The operation was executed, the request was invalid, or the node reported an internal error.
+        - A membership change failed because a new node did not catch up.
+        - The node claims that a timed-out write certainly had no effect. Only a buggy node claims that, because the
+          write could still be committed. A successful retry would hide this bug from the checker.
         """
         if self.status == 504:
             return self.error == "not-caught-up" or (self.definite and method != "GET")

@@ -34,27 +34,24 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
     """One step in the trace of a request. `step` has one of the following values.
 
     For a write:
-
     - received: the request arrived.
-    - redirected: the client was sent `to` the leader, which is absent if no leader is known.
+    - redirected: the client was redirected to the leader. `to` names the leader, if one is known.
     - appended: the entry was added to the log at `index` in `term`.
-    - sent: the entry was sent `to` a follower.
-    - persisted: the entry is durable on `node`, which is this node or a follower that acknowledged it.
-    - committed: as far as this node knows, the entry is durable on the nodes in `by`, out of `members` nodes.
+    - sent: the entry was sent to the follower named in `to`.
+    - persisted: the entry is durable on `node`, which is this node or a follower.
+    - committed: the entry is committed. `by` lists the nodes known to have it, and `members` counts the voters.
     - applied: the state machine applied the entry.
-    - told: the commit was announced `to` a follower.
+    - told: the follower named in `to` was told about the commit.
     - answered: the response was sent with `status`.
 
     For a read:
-
-    - asked: a ReadIndex request was sent `to` the leader.
-    - read-index: the read can be served once `index` is applied.
+    - asked: a ReadIndex request was sent to the leader named in `to`.
+    - read-index: the read can be served once the log is applied up to `index`.
     - acknowledged: `node` confirmed that there is no newer leader.
-    - confirmed: the nodes in `by` confirmed that and form a quorum.
+    - confirmed: a quorum confirmed that there is no newer leader. `by` lists its nodes.
 
     In other cases:
-
-    - remembered: the request is a retry, and the session table had the response of the entry at `index`.
+    - remembered: the request is a retry, and got the cached response of the entry at `index`.
     - resigned: this node is no longer the leader.
     - cut: the entry was truncated from the log.
     """
@@ -301,11 +298,11 @@ class Page(Traced, frozen=True):
 class MemberFound(msgspec.Struct, frozen=True):
     """A member of the cluster.
 
-    `vote` is true for a voter. During a membership change, `old_vote` is true for a voter of the old configuration. A
-    learner has neither.
+    `vote` is true for a voter. During a membership change, `old_vote` is true for a voter of the old configuration.
+    Both are false for a learner.
 
-    `incarnation` identifies the only data directory that is valid for this id, and is empty while that is unknown. A
-    node that has lost its disk reports a different incarnation in its status, and must rejoin under a new id.
+    `incarnation` is the id of the member's data directory, or empty if that is not known yet. A node that loses its
+    disk gets a new data directory. The ids then no longer match, so the node must rejoin under a new node id.
     """
 
     id: str
@@ -340,8 +337,8 @@ class Status(msgspec.Struct, frozen=True):
     build: str
     pid: int
     leader_since_ms: int | None
-    # How long the leader has gone without a reply from a majority, or without a response from its own disk if that is
-    # longer. It needs both to commit entries.
+    # The time since the leader last heard from a majority. If the leader has been waiting even longer for a disk write,
+    # this is that waiting time instead.
     last_quorum_ms: int | None
     snapshot: int  # the last log index in the node's newest durable snapshot, or 0 without a snapshot
     first: int  # the first index in the node's log; a snapshot covers the earlier entries
@@ -355,10 +352,10 @@ class Status(msgspec.Struct, frozen=True):
 
 
 class SnapshotBegun(msgspec.Struct, frozen=True):
-    """The response to a request for a snapshot of the log up to index `applied`.
+    """Confirms a request for a snapshot of the log up to index `applied`.
 
-    No new snapshot starts if one is being written or already covers that index. The `snapshot` field of the status
-    shows when it is complete.
+    The node starts no new snapshot if it is already writing one, or if its last snapshot covers that index. To see when
+    the snapshot is complete, poll the `snapshot` field of the node's status.
     """
 
     applied: int

@@ -25,8 +25,8 @@ __all__ = ["BUGS", "Bug"]
 # Settings for elections as in the Raft paper (9.3): timeouts of 150-300 ms, no pre-vote, and nodes vote even while they
 # hear from a leader. An isolated node then keeps raising its term, and forces an election when it reconnects.
 PLAIN_ELECTIONS = Limits(pre_vote=False, sticky=False, election_min=SECOND * 3 // 20, election_max=SECOND * 3 // 10)
-# Settings that let the leader serve reads under a time-limited lease. The lease is so short that it stays safe even if
-# one node's clock runs at half the speed of another's.
+# Settings that enable lease reads with a very short lease. The lease stays safe even if one node's clock runs at half
+# the speed of another node's clock.
 LEASES_WITH_HIGH_DRIFT = Limits(lease_drift=600_000, election_min=SECOND * 3 // 20, election_max=SECOND * 4 // 20)
 # Settings that enable lease reads and assume that all clocks run at nearly the same speed.
 LEASES_WITH_LOW_DRIFT = Limits(lease_drift=110_000, election_min=SECOND * 3 // 20, election_max=SECOND * 4 // 20)
@@ -66,7 +66,7 @@ def term_not_persisted(_stored_term_and_vote: HardState) -> HardState:
 @similar_public_bugs("purecpp-org/raftcpp#209")
 @planted(4, RAFT.is_log_up_to_date)
 def vote_for_stale_log(_last_term: int, _last_index: int, _local_term: int, _local_index: int) -> bool:
-    """Ignores the candidate's log."""
+    """Grants a vote without checking that the candidate's log is up to date."""
     return True
 
 
@@ -121,7 +121,7 @@ def prevote_old_round(_reply_round: int, _current_round: int) -> bool:
 @similar_public_bugs("PySyncObj")
 @planted(10, RAFT.reply_forces_step_down, SLOW_STEP_DOWN, bare=True)
 def ignores_higher_term(_reply_term: int, _local_term: int) -> bool:
-    """Handles a reply with a higher term like any other reply."""
+    """Does not step down when a reply has a higher term."""
     return False
 
 
@@ -166,7 +166,7 @@ def vote_before_durable(message_kind: str, last_write_number: int, has_unwritten
 @similar_public_bugs("a bug in an early version of the built-in Raft store")
 @planted(0, RAFT.required_persist)
 def term_before_durable(message_kind: str, last_write_number: int, has_unwritten_changes: bool) -> int:
-    """Sends a rejection that carries this node's new term before that term is on disk, so a crash can undo it."""
+    """Sends a rejection with this node's new term before the term is on disk. After a crash, the term can go back."""
     if message_kind == REFUSAL:
         return 0
     return required_persist(message_kind, last_write_number, has_unwritten_changes)
@@ -198,7 +198,7 @@ def reply_of_old_term(_reply_term: int, _local_term: int) -> bool:
 @similar_public_bugs("logcabin/logcabin#44, bakwc/PySyncObj#169, async-raft/async-raft#108, canonical/raft#220")
 @planted(13, RAFT.may_commit)
 def commits_older_term(entry_term: int | None, _local_term: int) -> bool:
-    """Commits by counting replicas, regardless of the entry's term (figure 8)."""
+    """Commits an entry as soon as a majority has it, even if the entry is from an older term (figure 8)."""
     return entry_term is not None
 
 
@@ -227,7 +227,7 @@ def leader_counts_itself_twice(quorum: Quorum, voter_sets: VoterSets, matches: M
 @similar_public_bugs("etcd-io/etcd#14370")
 @planted(16, RAFT.leader_match_index)
 def leader_counts_unsynced_self(_durable: int, last_index: int) -> int:
-    """Counts the leader's copy before it is on disk."""
+    """Counts the leader towards the majority for an entry before the entry is on the leader's disk."""
     return last_index
 
 
@@ -236,7 +236,7 @@ def leader_counts_unsynced_self(_durable: int, last_index: int) -> int:
 @similar_public_bugs("atomix/copycat#265, scylladb/scylladb#9965")
 @planted(17, RAFT.follower_commit)
 def commit_past_match(leader_commit: int, _verified_index: int, last_index: int) -> int:
-    """Commits entries in the follower's log that have not been verified against the leader's."""
+    """Lets a follower commit entries that it has not compared with the leader's log."""
     return min(leader_commit, last_index)
 
 
@@ -290,7 +290,7 @@ def keeps_tail_after_conflict(entries: tuple[Entry, ...], tail: tuple[Entry, ...
 @similar_public_bugs("etcd-io/raft#148, #149")
 @planted(22, RAFT.next_index_after_rejection)
 def next_below_match(_match: int, rejected: int, hint: int) -> int:
-    """Lets a delayed rejection move the next index below entries that the follower has acknowledged."""
+    """Lets a delayed rejection move the leader's next index back to entries that the follower has acknowledged."""
     return max(1, min(hint, rejected))
 
 
@@ -340,7 +340,11 @@ def duplicate_ack_early(_message_kind: str, last_write_number: int, has_unwritte
 )
 @planted(0, RAFT.durable_index_after_truncation)
 def stale_persist_counts(last_written_index: int, _truncated_from: int) -> int:
-    """Counts new log entries as durable because a disk write of the old entries at the same indexes has finished."""
+    """Wrongly treats new log entries as durable when a disk write of the entries that they replaced finishes.
+
+    For example, entry 7 is being written to disk when a new leader replaces it. The old write then finishes, and the
+    node believes that the new entry 7 is on disk.
+    """
     return last_written_index
 
 
@@ -404,7 +408,7 @@ def two_changes(
 @similar_public_bugs("canonical/raft#233, RedisLabs/raft#13")
 @planted(60, RAFT.quorum_index)
 def removed_leader_counts_itself(quorum: Quorum, voter_sets: VoterSets, matches: Mapping[str, int], leader: str) -> int:
-    """Counts the leader's copy even in a voter set that does not contain the leader."""
+    """Counts the leader towards the majority of a new configuration that has removed the leader."""
     indexes = []
     for voters in voter_sets:
         copies = [matches[leader], *(matches[voter] for voter in voters if voter != leader)]
@@ -447,7 +451,7 @@ def config_not_rolled_back(
 @similar_public_bugs("rethinkdb/rethinkdb#5289, etcd-io/raft: an id is used only once")
 @planted(63, RAFT.is_same_incarnation, needs_scenario=True)
 def wiped_node_votes(_recorded_id: int, _reported_id: int) -> bool:
-    """Identifies a node by its name alone, even after it has lost its disk."""
+    """Lets a node vote under its old name after it has lost its disk."""
     return True
 
 
@@ -496,8 +500,8 @@ def lease_by_own_timeout(_reported: int, leader_period: int) -> int:
 def lease_from_ack(_sent_at: int, acknowledged_at: int) -> int:
     """Starts the leader's lease when its heartbeats are acknowledged instead of when they were sent.
 
-    The voters' election timers restart when the heartbeats arrive, which is earlier. So the lease can outlast those
-    timers, and a new leader can be elected while it runs.
+    The followers restart their election timers earlier, when the heartbeats arrive. So the timers can expire before the
+    lease does, and a new leader can be elected while the old leader still serves reads.
     """
     return acknowledged_at
 

@@ -1,13 +1,9 @@
-"""Records with chained checksums, the format of the node's log and snapshot files.
+"""Defines the record format of the node's log and snapshot files.
 
     u32 payload length | u32 checksum | u32 checksum of the previous record | payload          (little-endian)
 
-The checksum is the crc32c of the rest of the record, so a record can be recognized at any offset. As in etcd's log, it
-covers the checksum of the previous record, so no record can be lost, duplicated or moved unnoticed.
-
-Clients control the payloads, so a payload could contain bytes that look like a valid record. Inside a torn write,
-recovery would mistake those bytes for evidence of damage. To prevent this, a log's checksums start from a secret salt.
-A salt of 0 means no salt.
+The checksum is the crc32c of the rest of the record. As in etcd's log, each record also includes the previous record's
+checksum. So recovery notices if a record was lost, duplicated or moved.
 """
 
 from __future__ import annotations
@@ -19,7 +15,7 @@ from dataclasses import dataclass
 
 from crc32c import crc32c
 
-# The harness searches a node's output for the first clause of this message, so do not change that clause.
+# The harness searches a node's output for the text before the semicolon, so do not change that text.
 DATA_LOSS_ADVICE = (
     "what this node has promised is lost; bring it back under another id, with an empty directory and --join"
 )
@@ -43,7 +39,7 @@ class StorageError(Exception):
 
 
 class DamagedError(StorageError):
-    """Durable data can no longer be read. Continuing would break the node's earlier votes and acknowledgements."""
+    """Data on disk is lost or corrupt. The node must stop, because it may have forgotten votes or log entries."""
 
 
 class ForeignError(StorageError):
@@ -51,7 +47,11 @@ class ForeignError(StorageError):
 
 
 def encode_record(previous_checksum: int, payload: bytes, salt: int = 0) -> tuple[bytes, int]:
-    """Returns the encoded record and its checksum, which the next record must chain to."""
+    """Returns the encoded record and its checksum, which must be passed in for the next record.
+
+    `salt` is a secret start value for the checksum, or 0 for none. It keeps clients from crafting a payload that
+    recovery could mistake for a valid record.
+    """
     link = _PREVIOUS_CHECKSUM.pack(previous_checksum)
     checksum = crc32c(payload, crc32c(link, salt))
     return _LENGTH_AND_CHECKSUM.pack(len(payload), checksum) + link + payload, checksum
@@ -100,10 +100,11 @@ def find_valid_record(
 ) -> int | None:
     """Returns the offset of the first valid record at or after `start`, or None if there is none.
 
-    This searches the bytes after a corrupt record. That record's length field cannot be trusted, so the next record
-    could start at any offset. Computing a checksum at every offset would take minutes. So a regular expression first
-    picks the offsets that look like a record: a plausible length, and a payload that starts with `payload_pattern`.
+    Recovery uses this to search the bytes after a corrupt record. The corrupt record's length cannot be trusted, so the
+    next record could start anywhere.
     """
+    # Computing a checksum at every offset would take minutes. So a regular expression first finds the likely offsets:
+    # those with a plausible length, and a payload that starts with `payload_pattern`.
     max_high_byte = min((len(data) - start) >> 24, 255)
     high_bytes = re.escape(bytes(range(max_high_byte + 1)))
     # The two checksums take the 8 bytes between the length and the payload.

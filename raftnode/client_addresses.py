@@ -1,8 +1,9 @@
-"""A client's node addresses: the ones that it was configured with, and the ones that it has learned from the cluster.
+"""Tracks a client's addresses for the nodes: the configured addresses, and those learned from the cluster.
 
-A client that keeps making requests can find the cluster even after all of its initial nodes have been replaced. A
-configured address takes precedence, because it may be a route that is specific to this client. The address that the
-cluster reports replaces it only if the node has moved or cannot be reached.
+Learning addresses lets an active client find the cluster even after all of its initial nodes have been replaced.
+
+The client prefers a configured address, because the user may have chosen a special route for this client. It switches
+to the learned address only if the node has moved or cannot be reached.
 """
 
 from __future__ import annotations
@@ -41,8 +42,8 @@ class ClientAddresses(KnownNodes):
             self.urls[leader] = url
             self.order.append(leader)
         elif leader == self._unreachable_node:
-            # The leader could not be reached at the address in use. Two addresses are known for it: the one in this
-            # redirect, and the one that the user configured. Switch to the other one.
+            # The leader was unreachable, so try its other address. The client alternates between the address in the
+            # redirect and the address that the user configured.
             if self.urls[leader] != url:
                 self.urls[leader] = url
             else:

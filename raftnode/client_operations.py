@@ -1,7 +1,7 @@
-"""Implements the client's operations without any I/O: sessions, requests, and the interpretation of responses.
+"""Implements the client's operations: manages sessions, builds requests, and interprets responses.
 
-Each operation is a generator (a `Plan`; see `attempts.py`) that `client.py` drives over a blocking or an asynchronous
-connection. Both clients expose the methods of `Operations` with the same names and arguments.
+This module does no I/O. Each operation is a generator that yields the requests to send (see `attempts.py`). The
+blocking client and the asyncio client in `client.py` both run these generators, so they have the same methods.
 """
 
 from __future__ import annotations
@@ -45,8 +45,8 @@ from .client_addresses import ClientAddresses
 
 ATTEMPT_TIMEOUT_NS = 2_500_000_000  # The timeout of one attempt is slightly longer than a node's own request timeout.
 MIN_DEADLINE_NS = 50_000_000
-# These errors are the result of executing the operation. The cluster caches that result for retries, so all attempts of
-# a write get the same error, and none of them has changed anything.
+# These errors mean that the operation was executed and changed nothing. That also holds for earlier attempts of the
+# same write, because the cluster gives a retry the result of the first attempt.
 _STATE_MACHINE_ERRORS = frozenset({"cas-mismatch", "wrong-type", "key-not-found", "answer-too-large"})
 _encode = msgspec.json.Encoder().encode
 
@@ -95,7 +95,10 @@ class Attempt(msgspec.Struct, frozen=True):
 
 @dataclass(slots=True)
 class _ClientSession:
-    """A client session. It has one request open at a time, because the cluster caches only one answer (thesis 6.3)."""
+    """A client session. It sends one request at a time, because the cluster caches only a session's last result.
+
+    See thesis 6.3.
+    """
 
     name: str
     sequence: int = 0
@@ -183,8 +186,8 @@ class Operations(Asker):
         try:
             yield from self._request(Written, "POST", "/members", body)
         except KvError as error:
-            # The members are already as requested. That counts as success, because an earlier attempt may have made the
-            # change and lost its response.
+            # The cluster already has the requested members. Treat that as success, because an earlier attempt may have
+            # made the change and then lost its response.
             if error.code == "nothing-changes":
                 return
             # Suppose that an earlier attempt removed a member, but its response was lost. The retry then fails with
@@ -211,7 +214,7 @@ class Operations(Asker):
         return self._request_node(Readiness, node, "/ready")
 
     def log(self, node: str, *, first: int = 0, limit: int = 100) -> Plan[LogPage]:
-        """Returns up to `limit` entries of a node's log, starting at index `first`. With 0, returns the last ones."""
+        """Returns up to `limit` entries of a node's log from index `first` on. If `first` is 0, returns the newest."""
         query = {"limit": limit}
         if first:
             query = {"from": first, **query}
@@ -244,7 +247,10 @@ class Operations(Asker):
         return _decode_body(body_type, response)
 
     def _write(self, body_type: type[T], method: str, path: str, body: Any = None) -> Plan[T]:
-        """Sends a write with a session id, so that retries are safe. If the session expired, opens a new one once."""
+        """Sends a write with a session id, so that retries are safe.
+
+        If the session has expired, tries once more with another session.
+        """
         for _ in range(2):
             if self._idle_sessions:
                 session = self._idle_sessions.pop()
@@ -257,8 +263,9 @@ class Operations(Asker):
             except _SessionLostError:
                 continue  # The session had expired and the write was not applied, so retry with a new session.
             except BaseException:
-                # This write failed or was cancelled, and may still be in the network. Reusing its session is safe
-                # anyway: the next write has a higher sequence number, and after that one the cluster rejects this one.
+                # The write failed or was cancelled, and may still be in the network. Its session can be reused anyway,
+                # because the next write gets a higher sequence number. Once the cluster has applied the next write, it
+                # rejects the old write.
                 self._idle_sessions.append(session)
                 raise
             self._idle_sessions.append(session)

@@ -39,10 +39,10 @@ def all_voters(configuration: Configuration) -> tuple[str, ...]:
 
 
 def recorded_incarnations(configuration: Configuration) -> dict[str, int]:
-    """Returns a map from each member's name to the id of its data directory, for the members whose id is known.
+    """Returns the id of each member's data directory, by member name. Omits members whose id is not known.
 
-    The map also contains the cluster id and the session limit, because a configuration stores those two settings as
-    fake members (see `SETTINGS`).
+    The result also has the cluster-wide settings, because a configuration stores them in its member list (see
+    `SETTINGS`).
     """
     return {member.id: member.incarnation for member in configuration.members if member.incarnation}
 
@@ -50,11 +50,11 @@ def recorded_incarnations(configuration: Configuration) -> dict[str, int]:
 def cluster_settings(known: Mapping[str, int], configurations: Iterable[IndexedConfiguration]) -> dict[str, int]:
     """Returns the cluster-wide settings: the cluster id and the maximum number of client sessions.
 
-    Each is read from the newest configuration that contains it. If none does, it is taken from `known`, the values that
-    this node remembers.
+    Each setting is read from the newest configuration that contains it. If no configuration does, the setting is taken
+    from `known`, which holds the values that this node saw earlier.
 
-    That fallback is needed in a rolling upgrade. A leader that runs an old release (9a751d1) does not know the
-    settings, and omits them when it changes the voters. The next upgraded leader then restores them from memory.
+    Settings can go missing during a rolling upgrade, because a leader that runs the old release omits them when it
+    changes the voters. The fallback lets the next upgraded leader write them to the log again.
     """
     sources = [known, *(recorded_incarnations(configuration) for _, configuration in configurations)]
     settings = {}
@@ -99,9 +99,9 @@ def target_configuration(configuration: Configuration, change: Change) -> Config
 
 
 def _merge_member(existing: Member | None, update: Member) -> Member:
-    """Returns the member with the addresses of `update`.
+    """Returns the member with its addresses replaced by those in `update`.
 
-    The member's incarnation (data directory id) stays unchanged, because only the node itself reports that.
+    The id of the member's data directory is kept, because only the member itself may report that id.
     """
     if existing is None:
         return Member(update.id, update.peer, update.client)
@@ -129,10 +129,10 @@ def build_final_configuration(configuration: Configuration) -> Configuration:
 
 
 def add_data_directory_ids(configuration: Configuration, reported: dict[str, int]) -> Configuration:
-    """Returns a copy of the configuration that records which data directory each member uses.
+    """Returns a copy of the configuration that records the id of each member's data directory.
 
-    `reported` maps members to the ids of their directories. An id that is already recorded is never replaced.
-    `reported` may also hold the cluster id and the session limit, which are stored as fake members (see `SETTINGS`).
+    `reported` maps member names to these ids. It may also contain the cluster-wide settings (see `SETTINGS`), which are
+    recorded in the same way. A value that the configuration already has is never replaced.
     """
     members = {member.id: member for member in configuration.members}
     for node_id, incarnation in reported.items():
@@ -143,10 +143,9 @@ def add_data_directory_ids(configuration: Configuration, reported: dict[str, int
 
 
 def _collect_members(sources: Iterable[Configuration], node_ids: Iterable[str]) -> tuple[Member, ...]:
-    """Returns the `Member` records for a new configuration, taking each from the first of `sources` that has it.
+    """Returns the `Member` records of `node_ids`, taking each from the first configuration in `sources` that has it.
 
-    The result has the records of `node_ids`, and the fake members that store the cluster id and the session limit (see
-    `SETTINGS`).
+    The records that hold the cluster-wide settings (see `SETTINGS`) are copied too.
     """
     members: dict[str, Member] = {}
     for source in sources:

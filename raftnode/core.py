@@ -1,11 +1,10 @@
-"""Provides `step`, the entry point of the pure Raft core: it takes one event and returns the resulting effects.
+"""Provides `step`, the entry point of the Raft logic. It takes one event, and returns a list of actions to perform.
 
-The core uses no clock, socket, disk or thread. A *driver*, either the server or the simulator, supplies the events and
-carries out the effects. `replica.py` defines the node's state and the terms that the core uses.
+The Raft logic (the "core") uses no clock, socket, disk or thread. The server or the simulator supplies the events, and
+performs the actions ("effects"): disk writes, messages and client replies. `replica.py` defines the node's state.
 
-A step handles everything that arrived in one iteration of the driver's loop. It issues at most one persist, a few
-messages per peer, and one heartbeat round for all reads (batching: thesis 10.2.1). Every `Send` and `Reply` names the
-persist that must be durable before the driver may send it.
+One call of `step` handles a whole batch of input (thesis 10.2.1). It requests at most one disk write, and one round of
+heartbeats for all reads. Each message and reply says which disk write must finish before it may be sent.
 """
 
 from __future__ import annotations
@@ -99,17 +98,15 @@ def recover(
 ) -> Core:
     """Builds a node from its persistent state (figure 2).
 
-    The node starts as a follower without a leader, and its commit index is the last index of its snapshot.
+    The node starts as a follower without a leader. Its commit index is the last index of its snapshot.
 
-    - `configuration` is the initial configuration, which applies until the log contains one. It is empty for a node
-      that will join an existing cluster.
+    - `configuration` applies until the log contains a configuration. It is empty for a node that joins a cluster.
     - `draw_timeout(term, attempt)` returns an election timeout in nanoseconds.
     - `entries` are the log entries after `base`, and `loaded` is the node's snapshot, if it has one.
-    - `life` counts the starts of the node. It keeps a reply to a request from before the restart from being mistaken
-      for a reply to a new request.
-    - `incarnation` identifies the data directory. With 0, the node reports none.
-    - `promised` is the longest time, in nanoseconds, for which the node may have promised not to vote before it
-      restarted.
+    - `life` counts how often the node has started. It keeps request ids unique across restarts.
+    - `incarnation` is the id of the data directory, or 0 for none.
+    - `promised` is how many nanoseconds the node must wait before it votes. A leader's lease from before the restart
+      may still be running until then.
     """
     no_vote_period_ns = rules.patience(limits.election_min, limits.sticky, limits.lease_drift)
     core = Core(id, limits, rules, machine, draw_timeout, incarnation, no_vote_period_ns)
@@ -137,8 +134,8 @@ def _restore_snapshot(core: Core, loaded: Loaded) -> None:
     core.snapshot = loaded.snapshot
     core.newest_snapshot_index = last.index
     if not core.rules.should_keep_log_after_snapshot(core.log.term_at(last.index), last.term):
-        # The log does not lead up to the snapshot, so discard it. This happens if the node crashed after it stored a
-        # snapshot from the leader, but before it discarded its old log.
+        # The log does not contain the snapshot's last entry, so discard the log. This happens if the node stored a
+        # snapshot from the leader, and then crashed before it discarded its old log.
         replace_log_with_snapshot(core, last)
         core.configurations = [loaded.snapshot.configured]
     core.state = core.machine.restore_state(State(), loaded.data, loaded.sessions)
@@ -147,7 +144,7 @@ def _restore_snapshot(core: Core, loaded: Loaded) -> None:
 
 
 def step(core: Core, event: Event, now: int) -> list[Effect]:
-    """Handles one event at time `now` (nanoseconds), and returns effects for the driver to carry out in order."""
+    """Handles one event at time `now` (nanoseconds). Returns the actions that the caller must perform, in order."""
     if not core.started:
         _start_node(core, now)
     if core.role == LEADER and now >= core.quorum_check_at:
@@ -297,7 +294,7 @@ def _accept_peer(core: Core, peer: str, incarnation: int) -> bool:
 
 
 def _accept_leader(core: Core, message: AppendEntries | InstallSnapshot | TimeoutNow) -> bool:
-    """Checks whether to follow the sender of a message, which may have lost its disk or belong to another cluster."""
+    """Checks whether to accept the sender as leader. The sender may have lost its disk or belong to another cluster."""
     known_incarnation = core.known.get(message.leader, 0)
     if message.incarnation == known_incarnation:
         return True
@@ -305,8 +302,8 @@ def _accept_leader(core: Core, message: AppendEntries | InstallSnapshot | Timeou
         settings = core.known
         reason = _LOST_DISK
     else:
-        # The sender is unknown, so check that it belongs to this node's cluster. Take this node's cluster id from a
-        # committed configuration, because a leader may still overwrite an id that is not committed.
+        # This node has no record of the sender, so the two cluster ids must be compared. Read this node's cluster id
+        # from its oldest configuration, which is committed. An id in a later one could still be overwritten.
         settings = recorded_incarnations(core.configurations[0][1])
         reason = _FOREIGN_CLUSTER
     if core.rules.may_follow_leader(known_incarnation, message.incarnation, settings.get(ORIGIN, 0), message.origin):
@@ -395,8 +392,8 @@ def _on_append_reply(core: Core, message: AppendReply, now: int) -> None:
         replication.on_append_reply(core, now, message)
         if core.unacked_rounds:
             reads.renew_lease(core, now)
-        # During a leadership transfer, a reply from the chosen successor can trigger TimeoutNow, which tells it to
-        # start an election. Skip that after the deadline, because the transfer is about to be aborted.
+        # During a leadership transfer, send TimeoutNow if this reply shows that the new leader has caught up. Do not
+        # send it after the transfer's deadline, because the transfer is about to be aborted.
         if core.handover is not None and now < core.handover.deadline:
             leader_transfers.on_append_reply(core, core.handover, message.follower)
 

@@ -64,12 +64,12 @@ def _set_leader(core: Core, leader: str) -> None:
 
 
 def on_leader_disconnected(core: Core, now: int) -> None:
-    """Starts to replace the leader early when the connection to it breaks, which usually means that it has crashed.
+    """Schedules an early pre-vote when the connection to the leader breaks, because the leader has probably crashed.
 
-    The follower schedules a pre-vote without waiting for its full election timeout. If the leader is alive after all,
-    no harm is done: nodes that still hear from it deny the pre-vote (thesis 9.6).
+    If the leader is still alive, no harm is done: the nodes that still hear from it deny the pre-vote (thesis 9.6).
 
-    This is disabled if leader leases are enabled, because a lease is safe only if followers wait for the full timeout.
+    Does nothing if leader leases are enabled, because a lease is safe only if followers wait for the full election
+    timeout.
     """
     limits = core.limits
     if limits.hint and limits.pre_vote and not limits.lease_drift and core.role == FOLLOWER:
@@ -101,7 +101,7 @@ def on_election_timeout(core: Core, now: int) -> None:
 def on_timeout_now(core: Core, now: int, message: TimeoutNow) -> None:
     """Starts an election at once, because the leader is transferring its leadership to this node (thesis 3.10).
 
-    The pre-vote is skipped. The voters still hear from the leader, so they would deny it.
+    There is no pre-vote. Voters deny pre-votes while they hear from a leader, so a pre-vote would fail.
     """
     is_from_leader = core.role == FOLLOWER and core.leader == message.leader
     is_voter = core.rules.may_campaign(core.id, core.configurations, core.commit)
@@ -154,7 +154,7 @@ def on_request_vote(core: Core, now: int, message: RequestVote) -> None:
         _send_vote_reply(core, message, granted=False)
         return
     if not message.transfer and _must_withhold_vote(core, now, pre=message.pre):
-        # A node with a live leader denies the vote without adopting the candidate's term (thesis 4.2.3).
+        # While this node hears from a leader, it denies the vote and ignores the candidate's term (thesis 4.2.3).
         _send_vote_reply(core, message, granted=False)
         return
     if message.term > core.term and not message.pre:
@@ -210,8 +210,8 @@ def _must_withhold_vote(core: Core, now: int, *, pre: bool) -> bool:
 
 def _send_vote_reply(core: Core, message: RequestVote, *, granted: bool) -> None:
     if granted:
-        # Reply with the term of the request. In a pre-vote, that is the term in which the candidate plans to run, which
-        # this voter has not adopted.
+        # Reply with the candidate's term. In a pre-vote, that differs from this node's term, because a pre-vote does
+        # not change the voter's term.
         term = message.term
         kind = VOTE
     else:
@@ -276,9 +276,10 @@ def _become_leader(core: Core, now: int) -> None:
 
 
 def check_quorum(core: Core, now: int) -> None:
-    """Steps down if a quorum, or the leader's own disk, has not responded for too long (thesis 6.2).
+    """Steps down if the leader has not heard from a quorum for too long, or if its disk hangs (thesis 6.2).
 
-    Such a leader may have been replaced. If not, its heartbeats would prevent an election although it cannot commit.
+    Such a leader cannot commit entries. If it stayed leader, its heartbeats could keep the other nodes from electing a
+    leader that can.
     """
     core.quorum_contact_at, reason = last_quorum_and_disk_contact(core, now)
     limit_ns = core.limits.check_quorum
@@ -291,10 +292,10 @@ def check_quorum(core: Core, now: int) -> None:
 
 
 def last_quorum_and_disk_contact(core: Core, now: int) -> tuple[int, str]:
-    """Returns the last time at which the leader was in contact with both a quorum and its own disk.
+    """Returns (time, reason): the last time when both a quorum and the leader's disk were known to respond.
 
-    That is the earlier of the two times of last contact. It is in nanoseconds and never decreases. The second result is
-    a log message that says whether the quorum or the disk has been silent for longer.
+    The time is in nanoseconds and never decreases. The reason is a log message that names the quorum or the disk,
+    whichever has been silent for longer.
     """
     contacts = {peer: progress.contact_at for peer, progress in core.progress.items()}
     contacts[core.id] = now

@@ -1,11 +1,10 @@
-"""Writes a node's protocol events to a file or pipe, one per line, without ever blocking on the reader.
+"""Writes a node's events, such as elections and commits, to a file or pipe. Never blocks on a slow reader.
 
-Bytes that do not fit into the pipe are buffered. If the buffer fills up, new lines are dropped and counted.
+If the pipe is full, lines are buffered. If the buffer is full too, new lines are dropped.
 
-The reader must notice dropped lines even if the node is killed. Two marker lines make that possible:
-
-- `events-late` means that lines may be missing from here on. The node writes it while the pipe still has room.
-- `events-whole` means that the reader has caught up. Its `lost` field is the number of lines that were dropped.
+The reader must learn about dropped lines even if the node is killed, so the node warns it in advance. When the pipe
+starts to fill up, the node writes `events-late`, which means "later lines may be missing". When the reader has caught
+up, the node writes `events-whole`, with the number of dropped lines in the field `lost`.
 """
 
 from __future__ import annotations
@@ -31,11 +30,11 @@ _CLOCK_SAMPLES = 20
 
 
 def _measure_clock_offset_ns() -> int:
-    """Measures by how much `_CLOCK` (the time since boot) is ahead of this process's monotonic clock.
+    """Measures how far `_CLOCK` (the time since boot) is ahead of this process's monotonic clock.
 
-    The offset is used to timestamp events. If the process is preempted between reading the two clocks, the offset is
-    wrong, and events of different nodes would appear out of order. So the function measures several times, and keeps
-    the measurement that took the least time.
+    Event timestamps depend on this offset, so an error could put the events of different nodes in the wrong order. A
+    measurement is wrong if the process is preempted between reading the two clocks. So the function measures several
+    times, and keeps the fastest measurement.
     """
     samples = []
     for _ in range(_CLOCK_SAMPLES):
@@ -106,10 +105,10 @@ class EventFile:
             self._is_late = self._is_late or bool(self._pending)
 
     def _update_late_state(self, new_bytes: int, now_ns: int) -> bytes:
-        """Returns a line that tells the program reading the event log whether it may be missing events.
+        """Returns a line that warns the event log's reader about missing events, or that cancels the warning.
 
-        The line is `events-late` if the pipe has just become so full that events may be dropped, and `events-whole` if
-        the reader has emptied it again. If neither has just happened, the result is b"".
+        The line is `events-late` if the pipe has just become so full that events may be dropped. It is `events-whole`
+        if the reader has emptied the pipe since that warning. Otherwise the result is b"".
         """
         unread_bytes = 0
         if self._pipe is not None:
@@ -128,8 +127,8 @@ class EventFile:
 def _get_max_unread_bytes(pipe: int) -> int:
     """Returns how many unread bytes the pipe may hold before the node warns its reader that events may be dropped.
 
-    The warning goes through the same pipe, so it must be written while there is still room. A pipe can be full well
-    below its nominal capacity, because small writes leave its pages partly empty. So the limit is a quarter of it.
+    The warning goes through the same pipe, so it must be written while there is still room. Small writes can fill a
+    pipe long before it reaches its nominal capacity. So on Linux, the limit is a quarter of that capacity.
     """
     if sys.platform == "linux":
         return fcntl.fcntl(pipe, fcntl.F_GETPIPE_SZ) // 4

@@ -1,12 +1,13 @@
 """Encodes a node's protocol events, such as elections, votes, appends, truncations and commits, as JSON lines.
 
-Each line is an object {"v", "t", "node", "kind", ...}, where `t` is the host's monotonic clock in nanoseconds. All
-lines from one iteration of the event loop are written in one call, so lines from processes that share a file never
-interleave. They are written before any other output of that iteration reaches the disk or a peer. `kill -9` therefore
-never loses an event whose effects others can observe, unless the reader of a pipe has fallen behind.
+Each line is an object {"v", "t", "node", "kind", ...}, where `t` is the host's monotonic clock in nanoseconds.
 
-Most kinds come from the core's Note effects. The server adds `ready`, `torn-tail` and `stopping`, and
-`event_log_writer.py` adds markers for missing lines.
+The server writes all lines from one iteration of its event loop in one call. So several nodes can share a file without
+mixing up their lines. The server writes the lines before it sends messages or writes to its log. So even after `kill
+-9`, everything that the node did is on record, unless the reader of a pipe has fallen behind.
+
+Most events come from the Raft logic. The server adds `ready`, `torn-tail` and `stopping`, and `event_log_writer.py`
+adds warnings about missing lines.
 """
 
 from __future__ import annotations

@@ -24,7 +24,7 @@ from .answers import Asked, HttpAnswer, error_response
 from .bodies import BODY_LIMIT
 from .http_api import HEADER_LIMIT, Call, LocalRequest, read_call
 
-# A client has this long to finish sending a request, and this long to read a response.
+# The time limit for a client to finish sending a request. The same limit applies to reading a response.
 SLOW_CLIENT_TIMEOUT_SECONDS = 10.0
 IDLE_TIMEOUT_SECONDS = 75.0
 LINGER_SECONDS = 2.0  # after the last response on a connection, further input is read and discarded for this long
@@ -33,8 +33,8 @@ MAX_PIPELINED_REQUESTS = 32  # reading pauses while a connection has more reques
 MAX_BUFFERED_BYTES = 256 * 1024 * 1024
 MAX_CONTENT_LENGTH_DIGITS = 18
 BACKLOG = 1024
-# The most new connections that the node accepts per iteration of the event loop. It is low because usually only one
-# client is waiting, and every further `accept` call is then wasted.
+# The node accepts at most this many connections per iteration of the event loop. A higher limit would waste `accept`
+# calls, because usually only one client is waiting.
 ACCEPTS_PER_ITERATION = 4
 
 _STATUS_LINES = {
@@ -139,10 +139,10 @@ class RequestReader:
         return b""
 
     def _ignore_upgrade(self) -> None:
-        """Continues in HTTP/1.1 with a client that offered to switch protocols (RFC 9110, 7.8).
+        """Ignores a client's offer to switch protocols, and handles its request as plain HTTP/1.1 (RFC 9110, 7.8).
 
-        The parser stops after the headers of such a request and would skip its body. So this method replays the headers
-        into a new parser, without the Upgrade header.
+        When the parser sees an Upgrade header, it stops after the headers and skips the body. So this method feeds the
+        headers to a new parser again, without the Upgrade header.
         """
         request_line = b"%b %b HTTP/%b\r\n" % (
             self._parser.get_method(),
@@ -190,8 +190,8 @@ class RequestReader:
         self._body_parts: list[bytes] = []
         self._body_bytes = 0
         self._parsed_header_bytes = 0  # the total size of the URL and the headers parsed so far
-        # The bytes received so far for headers (or trailers) that are still incomplete, for the size limit. It counts
-        # only socket reads that lie entirely within them.
+        # The bytes received for headers (or trailers) that the parser has not finished yet. This count enforces the
+        # size limit. A socket read is counted only if it contains nothing but headers.
         self._fed_header_bytes = 0
 
     def on_url(self, part: bytes) -> None:
@@ -226,8 +226,8 @@ class RequestReader:
         )
 
     def on_chunk_header(self) -> None:
-        # Trailers follow only the last chunk of a body, but the parser does not say which chunk is the last. So assume
-        # that trailers come next. If body data arrives instead, the flag is cleared again.
+        # Assume that HTTP trailers come next, because the parser does not say whether this is the body's last chunk. If
+        # more body data arrives, `on_body` clears the flag again.
         self._in_fields = True
 
     def on_body(self, part: bytes) -> None:
@@ -285,9 +285,9 @@ class ConnectionTable:
         return len(self._open)
 
     def add(self, connection: ClientConnection) -> None:
-        """Registers a new connection. If there are too many, closes the oldest one that awaits no response.
+        """Registers a new connection. If there are too many, closes the oldest one that is not waiting for a response.
 
-        If all connections await a response, the new one is closed instead.
+        If all older connections are waiting for a response, the new connection is closed instead.
         """
         self._open[connection] = None
         if len(self._open) > self.max_connections:
@@ -469,7 +469,10 @@ class ClientConnection(asyncio.Protocol):
             self._transport.resume_reading()
 
     def _write_response(self, route: str, response: HttpAnswer) -> None:
-        """Writes a response and records its latency. A pipelined request is timed from the previous response."""
+        """Writes a response and records its latency.
+
+        The latency of a pipelined request is measured from the previous response on the same connection.
+        """
         now = self._loop.time()
         self._handlers.record_response_metrics(route, response.status, now - self._waiting_since)
         self._waiting_since = now

@@ -1,10 +1,10 @@
 """Implements leadership transfer: the leader brings a follower up to date and sends it TimeoutNow (thesis 3.10).
 
-Commands that arrive during a transfer are deferred. Afterwards they are redirected to the new leader, or appended to
-the log if the transfer failed, so a graceful shutdown rejects no client.
+Client writes that arrive during a transfer wait until it ends. If the transfer succeeds, they are redirected to the new
+leader. If it fails, the old leader appends them to its log. So a graceful shutdown rejects no client.
 
-TimeoutNow is sent again whenever the target acknowledges a heartbeat. The target accepts it only in the same term, and
-only from the leader that it follows.
+TimeoutNow may get lost, so the leader sends it again after each reply from the chosen follower. The follower accepts
+TimeoutNow only from its current leader, in the current term.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Provides immutable lists with cheap appends, for the values that clients append to.
+"""Provides `Grown`, an immutable list with cheap appends, for the values that clients append to.
 
-Values are never modified in place, because log entries, answers, snapshots and the undo records of transactions share
-them. Copying a list of a million elements for every append would stall each replica for milliseconds. A `Grown` list
-therefore consists of chunks, and shares all but its last chunk with the list that it was appended to.
+Stored values must be immutable, because log entries, responses and snapshots share them. But copying a list of a
+million elements on every append would stall the node for milliseconds. So a `Grown` list consists of chunks. An append
+copies only the last chunk, and shares the other chunks with the old list.
 """
 
 from __future__ import annotations
@@ -30,8 +30,8 @@ class Grown:
     def __init__(
         self, head: list[Any], full_chunks: tuple[list[Any], ...] = (), tail: list[Any] | None = None, size: int = 0
     ) -> None:
-        # The elements that the list had when it was converted to this class. They come from one request or from one
-        # small part of a snapshot, so there cannot be very many.
+        # The list's initial elements, before any append. They are not split into chunks, because they come from one
+        # request or one small part of a snapshot, and so are few.
         self._head = head
         self._full_chunks = full_chunks
         self._tail = tail or []
@@ -61,7 +61,7 @@ class Grown:
         """Returns the size of the list's JSON encoding in bytes."""
         size = len(_encode(self._head)) + self._appended_bytes
         if not self._head and self._appended_bytes > 0:
-            size -= 1  # The first element of the list has no comma.
+            size -= 1  # Each appended element was counted with a comma, but a list's first element needs none.
         return size
 
     @property

@@ -32,7 +32,8 @@ class Log:
         # the running total of their sizes in bytes.
         self._digests: list[bytes] = []
         self._sizes = array("Q", (0,))
-        # The first index of each term, and that term. Log backtracking uses them to skip a whole term at a time.
+        # These two lists record where each term starts in the log. After a rejected AppendEntries, they let the leader
+        # go back a whole term at a time.
         self._run_starts: list[int] = []
         self._run_terms: list[int] = []
         self.base = self.last_index = self.last_term = 0  # Callers may read these fields but must not change them.
@@ -97,9 +98,9 @@ class Log:
         return tuple(self._entries[start:end])
 
     def last_within(self, index: int, last: int, max_bytes: int) -> int:
-        """Returns the last index of a batch of entries that starts after `index` and takes at most `max_bytes`.
+        """Returns the last index of the longest batch of entries after `index` that fits into `max_bytes`.
 
-        The batch ends at `last` at the latest. It has at least one entry, even if that entry alone is too large.
+        The result is at most `last`. The batch always has at least one entry, even if that entry alone is too large.
         """
         sizes = self._sizes
         start = index - self.base
@@ -118,7 +119,7 @@ class Log:
         return self.base + bisect_left(self._sizes, self._sizes[-1] - max_bytes)
 
     def digest_at(self, index: int) -> str:
-        """Returns the chained digest at `index`, H(previous digest, entry), as 16 hexadecimal digits."""
+        """Returns a hash of all log entries up to `index`, as 16 hexadecimal digits."""
         return self._digests[index - self.base].hex()
 
     @property

@@ -109,14 +109,14 @@ def get_session_without_touching(sessions: dict[str, Session], name: str) -> Ses
 
 
 def cached_answer(session: Session, sequence: int, proposed: bool) -> Answer | None:  # noqa: FBT001 - see `Machine`
-    """Returns the earlier result of a request that a client has retried, so that it is not applied twice (thesis 6.3).
+    """Returns the stored response if a request is a retry, so that it is not applied twice (thesis 6.3).
 
-    The result is None if the sequence number is new. A session remembers only its last result, so a retry of an older
-    request gets an error.
+    Returns None for a new request. A session stores only its last response, so a retry of an older request gets an
+    error.
 
-    With `proposed`, the leader has received the request but not logged it yet, and the result is always None. It is too
-    early to tell: the first copy may be in the log without having been applied. So retries are detected only when they
-    are applied.
+    `proposed` means that the leader has just received the request and has not logged it yet. The function then always
+    returns None. Retries cannot be detected reliably at that point, because the original request may not be applied
+    yet.
     """
     if proposed or sequence > session.sequence:
         return None
@@ -126,10 +126,7 @@ def cached_answer(session: Session, sequence: int, proposed: bool) -> Answer | N
 
 
 def command_checksum(command: Operation | Batch | Txn) -> int:
-    """Returns a checksum of a command, which its client's session stores.
-
-    If a later request has the same sequence number but another checksum, it is not a retry but a client's mistake.
-    """
+    """Returns a checksum of a command, to detect a client that reuses a sequence number for a different command."""
     return crc32c(_encode_in_order(command))
 
 
@@ -251,14 +248,14 @@ def execute_query(data: SortedStore, query: Query, index: int) -> Answer:
 def session_limit(entry_limit: int, local_limit: int) -> int:
     """Returns the maximum number of client sessions to enforce when a log entry opens a new session.
 
-    The limit in the entry takes precedence over the node's own option. Entries from an old release (9a751d1) carry no
-    limit (0), so all nodes of that release need the same option.
+    Normally the entry states the limit, so that all nodes use the same one. Entries from an old release (9a751d1) state
+    0, and the node then uses its own setting. So all nodes of that release must have the same setting.
     """
     return entry_limit or local_limit
 
 
 def recreate_expired_session() -> Session | None:
-    """Returns None: an expired session is never recreated, or a retry could be applied twice (thesis 6.3)."""
+    """Returns None, because recreating an expired session could cause a retry to be applied twice (thesis 6.3)."""
     return None
 
 
@@ -345,8 +342,8 @@ def apply(machine: Machine, state: State, entry: Entry, index: int, local_limit:
     if type(command) is Register:
         entry_limit = 0
         if identity is not None:
-            # A request that opens a session has no sequence number yet, so the leader uses that field to send the
-            # maximum number of sessions.
+            # An entry that opens a session needs no sequence number. The leader stores the maximum number of sessions
+            # in that field instead.
             entry_limit = identity.sequence
         return _open_session(state, index, machine.session_limit(entry_limit, local_limit))
     if identity is None:
@@ -392,9 +389,9 @@ def _expire_sessions(state: State, max_sessions: int) -> None:
 
 
 def _count_response_bytes(data: SortedStore, value: Value) -> int:
-    """Adds the JSON size of `value` to the total of bytes returned to clients, and returns that size.
+    """Adds the JSON size of `value` to the count of bytes returned to clients. Returns the size of `value`.
 
-    The Raft core watches the total to limit how much work it does at once.
+    The Raft logic uses this count to limit how much work it does at once.
     """
     size = json_size(value)
     data.response_bytes += size
@@ -404,8 +401,7 @@ def _count_response_bytes(data: SortedStore, value: Value) -> int:
 def json_size(value: Value) -> int:
     """Returns the size of a value as JSON, in bytes. Null, booleans and numbers are so small that they count as 0.
 
-    Most values are simply encoded to measure them. A list that has grown by appends may be too large for that, so it
-    keeps a running total of its size.
+    Encoding a very long list just to measure it would be slow. So a `Grown` list tracks its own size.
     """
     if value is None or type(value) in {bool, int, float}:
         return 0

@@ -1,19 +1,15 @@
 """Implements membership changes by joint consensus; new voters first catch up as learners (thesis 4.2, 4.3).
 
-Each step of a change is a log entry:
+Each step of a change is a log entry, which takes effect as soon as it is in the log:
 
-1. New nodes that will vote are added as learners.
+1. The leader adds the future voters as learners.
 2. When they have caught up, the leader appends the joint configuration C_old,new.
-3. When C_old,new is committed, the node that is the leader by then appends C_new.
+3. When C_old,new is committed, the leader (possibly a new one) appends C_new.
 
-A leader that is not in C_new keeps leading without counting itself, and steps down once C_new is committed (thesis
-4.2.2). There is no shortcut for single-server changes, because one algorithm that is always safe needs no special
-cases.
+Adding or removing a single voter takes the same steps, so there is only one algorithm to get right.
 
-A configuration applies as soon as it is in the log, committed or not. `quorum_value` in `rules.py` counts every quorum,
-over both voter sets if the configuration is joint. A node also handles messages from non-members, because its own log
-may be out of date; the receiver alone decides whether a message counts. A node that is being removed keeps campaigning
-until it knows that the change is committed, because the cluster may need it until then.
+A leader that is being removed keeps leading until C_new is committed, but does not count towards its majority (thesis
+4.2.2). Any node that is being removed may start elections until then, because the cluster may need it as leader.
 """
 
 from __future__ import annotations
@@ -97,10 +93,10 @@ def on_step_down(core: Core) -> None:
 
 
 def add_session_limit_to_request(core: Core, request: Request) -> Request:
-    """Adds the maximum number of sessions to a request that opens one, so that all replicas enforce the same limit.
+    """Adds the maximum number of sessions to a request that opens a session, so that all replicas use the same limit.
 
-    Nodes of an old release (9a751d1) could not decode a new field. So the limit goes into the existing field for the
-    sequence number, which this kind of request does not use.
+    The limit is stored in the sequence number field, which this kind of request does not use. A new field would break
+    nodes of an old release (9a751d1), which could not decode it.
     """
     if not core.incarnation:
         return request
@@ -132,11 +128,11 @@ def advance_membership_change(core: Core, now: int) -> None:
 
 
 def _advance_catch_up(core: Core, change: MembershipChange, now: int) -> None:
-    """Continues a membership change with the joint configuration, once all new voters have nearly the whole log.
+    """Tracks how far the new voters have caught up. Once all are ready, appends the joint configuration.
 
-    The leader's log keeps growing, so a new node catches up in rounds: in each, it fetches the entries that it lacked
-    when the round began. It is ready once a round takes less than an election timeout (thesis 4.2.1). The change is
-    aborted if a node needs too many rounds or stops responding.
+    A new voter catches up in rounds (thesis 4.2.1). In each round, it fetches the entries that it lacked when the round
+    began. It is ready once a round takes less than an election timeout. The membership change is aborted if a new voter
+    needs too many rounds or stops responding.
     """
     for voter, catch_up in change.new_voters.items():
         progress = core.progress.get(voter)
@@ -190,7 +186,7 @@ def _record_incarnations(core: Core) -> None:
     recorded = config.recorded_incarnations(core.configuration)
     names = (*core.configuration.voters, *config.SETTINGS)
     unrecorded = {name: reported[name] for name in names if name in reported and name not in recorded}
-    # The voters' ids that are known so far are written to the log below.
+    # Clear the flag, because the next lines append all known data directory ids that the log still lacks.
     core.has_unrecorded_ids = False
     if unrecorded:
         _append_configuration(core, config.add_data_directory_ids(core.configuration, unrecorded))
@@ -214,9 +210,8 @@ def _reply_when_applied(core: Core, token: int) -> None:
 def drop_superseded_configurations(core: Core) -> None:
     """Forgets old cluster configurations once a newer one is committed and applied."""
     configurations = core.configurations
-    # A snapshot must contain the configuration at the applied index, so keep a configuration until the next one is
-    # applied. Applied entries are normally committed too, but a deliberately buggy node may apply them early, so check
-    # both.
+    # Keep each configuration until the next one is applied, because a snapshot needs the configuration at the applied
+    # index. The commit index is a second bound, because a deliberately buggy node may apply uncommitted entries.
     bound = min(core.applied, core.commit)
     while len(configurations) > 1 and configurations[1][0] <= bound:
         del configurations[0]

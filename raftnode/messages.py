@@ -1,11 +1,13 @@
-"""Defines the data types of the core: commands, peer messages, client requests, events, effects and limits.
+"""Defines the data types of the Raft logic: commands, peer messages, client requests, inputs, outputs and limits.
 
-All types are frozen msgspec structs that compare by value. `wire.py` encodes the peer messages, and `storage.py`
-encodes entries and hard state. The types are final, so `type(x) is T` distinguishes them. Hot paths use that test,
-because a negative `isinstance` takes eight times as long. No reference cycle can pass through these structs, so the
-garbage collector may skip them (`gc=False`).
+Names follow figure 2 of the Raft paper and Ongaro's thesis. `replica.py` explains the remaining terms. `wire.py`
+encodes these types for the network, and `storage.py` encodes them for the disk.
 
-Names follow figure 2 of the Raft paper and Ongaro's thesis. `replica.py` explains the core's own terms.
+All types are frozen msgspec structs that compare by value. They allow two optimizations:
+
+- They have no subclasses, so hot paths can use `type(x) is T`. That is eight times faster than an `isinstance` call
+  that returns False.
+- They never form reference cycles, so the garbage collector can skip them (`gc=False`).
 """
 
 from __future__ import annotations
@@ -131,7 +133,7 @@ Command = Noop | Register | Put | Delete | Cas | Append | Batch | Txn | Configur
 
 @final
 class Identity(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """A client's session and the request's sequence number in it, which make retries safe (thesis 6.3)."""
+    """Identifies a write by its client session and sequence number, so that retries are detected (thesis 6.3)."""
 
     session: str
     sequence: Count
@@ -203,8 +205,8 @@ class VoteReply(msgspec.Struct, frozen=True, gc=False, tag="voted", array_like=T
     pre: bool
     round: Count
     incarnation: Count = 0  # Identifies the voter's data directory.
-    # Tells a candidate that it is no longer a member. The value is the log index of a committed configuration that does
-    # not include the candidate. It is 0 otherwise.
+    # Normally 0. If the candidate has been removed from the cluster, this is the log index of a committed configuration
+    # without the candidate.
     excluded: Count = 0
 
 
@@ -216,14 +218,13 @@ class AppendEntries(msgspec.Struct, frozen=True, gc=False, tag="append", array_l
     prev_term: Count
     entries: tuple[Entry, ...]
     commit: Count
-    # The heartbeat's sequence number, which the reply repeats.
-    # The number 0 marks a message that only announces a new commit index. The follower does not acknowledge such a
-    # message, but it may still reject it.
+    # A sequence number that the follower repeats in its reply. It is 0 if the message only announces a new commit
+    # index. The follower then replies only to reject the message.
     round: Count
     incarnation: Count = 0  # The id of the leader's data directory. Nodes of an old release (9a751d1) send 0.
     origin: Count = 0  # Identifies the leader's cluster (see `configuration.py`), or 0 if it is not recorded yet.
-    # Normally 0. If the follower turns out to lack entries that it once acknowledged, this is the last index that it
-    # acknowledged, so that the follower can report the data loss.
+    # Normally 0. If the leader finds that the follower has lost acknowledged entries, this is the last index that the
+    # follower acknowledged. The follower uses it to warn its operator.
     lost: Count = 0
 
 
@@ -233,14 +234,14 @@ class AppendReply(msgspec.Struct, frozen=True, gc=False, tag="appended", array_l
     follower: str
     success: bool
     match: Count  # On success, the index of the last entry received. On rejection, the request's `prev_index`.
-    # On rejection, the index from which the leader should retry: the start of the conflicting term or the log's end.
-    # It is 0 if the follower rejected the message for its outdated term, without comparing the logs.
+    # On rejection, the index from which the leader should retry. This is the first index of the conflicting term, or
+    # the index after the follower's last entry. It is 0 if the request was rejected because its term was stale.
     hint_index: Count
     hint_term: Count  # On rejection, the conflicting term, or 0 if the log was too short.
     round: Count
     incarnation: Count = 0  # Identifies the follower's data directory.
-    # For this many nanoseconds after the leader's message, the follower promises not to vote. If a majority promises
-    # that, no new leader can be elected meanwhile, so the leader can serve reads on its own (a lease).
+    # The follower promises not to vote for this many nanoseconds. While a majority keeps that promise, no new leader
+    # can be elected. So the leader can serve reads during that time without asking a quorum (a lease).
     patience: Count = 0
 
 
@@ -278,8 +279,8 @@ class InstallSnapshot(msgspec.Struct, frozen=True, gc=False, tag="install", arra
     term: Count
     leader: str
     snapshot: Snapshot
-    # The number of the snapshot part in this message, counted from 0.
-    # An offset past the last part is a query without data: it asks which part the follower needs next.
+    # Which part of the snapshot this message carries, counted from 0. If `offset` is beyond the last part, the message
+    # has no data, and only asks which part the follower needs next.
     offset: Count
     # The content of this part of the snapshot. The Raft core cannot read files, so it leaves the field empty, and the
     # server fills it in before sending.
@@ -294,8 +295,8 @@ class InstallReply(msgspec.Struct, frozen=True, gc=False, tag="installed", array
     follower: str
     id: str  # The snapshot's id.
     offset: Count  # The number of the snapshot part that the follower expects next, so that a transfer can resume.
-    done: bool  # True once the follower has stored everything that the snapshot covers on its disk.
-    # If `done` is true, the last log index that the snapshot covers. The follower now matches the leader up to there.
+    done: bool  # True once all entries that the snapshot covers are durable on the follower.
+    # If `done` is true, this is the snapshot's last log index, which becomes the follower's match index.
     match: Count
     incarnation: Count = 0  # Identifies the follower's data directory.
 
@@ -554,7 +555,10 @@ class Persist(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class Send(msgspec.Struct, frozen=True, gc=False):
-    """Sends a message to a peer once disk write number `after` is durable, or at once if `after` is 0."""
+    """Instructs the server to send a message to a peer.
+
+    Disk writes are numbered. The message must wait until the write with the number `after` is durable. 0 means no wait.
+    """
 
     to: str
     message: Message
@@ -563,7 +567,10 @@ class Send(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class Reply(msgspec.Struct, frozen=True, gc=False):
-    """Replies to the client request `token` once disk write number `after` is durable, or at once if `after` is 0."""
+    """Instructs the server to reply to the client request with the id `token`.
+
+    Disk writes are numbered. The reply must wait until the write with the number `after` is durable. 0 means no wait.
+    """
 
     token: int
     outcome: Outcome

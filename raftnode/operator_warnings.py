@@ -11,7 +11,10 @@ from .replica import Core, emit_protocol_event
 
 
 def report_lost_entries(core: Core, peer: str, last_index: int, acknowledged_index: int) -> None:
-    """Reports that `peer` lacks entries that it acknowledged as durable. Both that node and its leader call this."""
+    """Warns the operator that `peer` has lost log entries which it had acknowledged as durable.
+
+    `peer` may be this node, because both the affected follower and the leader issue the warning.
+    """
     subject = peer
     if peer == core.id:
         subject = "this node"

@@ -273,7 +273,8 @@ class InboundPeerConnection(asyncio.Protocol):
                     self._context.metrics.frames_received += 1
                     self._context.on_message(message)
         except FrameError as error:
-            # Discard any partial frame, or closing the connection would report a second error for it.
+            # Reset the reader to discard any partial frame. Otherwise that frame would be reported as a second error
+            # when the connection closes.
             self._reader = FrameReader()
             _report_frame_error(self._context, error)
             self.abort()

@@ -34,7 +34,7 @@ class Bug:
     name: str
     number: int  # The bug's number in this project's list of bugs from real systems, or 0 if it is not listed.
     build: Build
-    bare: bool  # True if `splitbrain run` finds the bug on real processes with its default workloads and faults.
+    bare: bool  # True if a plain `splitbrain run` finds the bug, without the simulator or extra options.
     needs_scenario: bool  # True if random runs never trigger the bug, so that it needs a hand-written scenario.
     breaks: str = ""  # The violated rule, with its section in the paper or the thesis.
     caught_by: str = ""  # The workload and faults that expose the bug, or the simulator invariant that detects it.
@@ -76,7 +76,10 @@ def planted(
 
 
 def _find_record_field_of(function: object) -> tuple[str, str]:
-    """Finds where a replaceable function is stored in a `Build`, for example ("rules", "may_vote")."""
+    """Returns the two attribute names under which a `Build` holds a function.
+
+    For example, the result for `build.rules.may_vote` is ("rules", "may_vote").
+    """
     for record_name, record in CORRECT_RECORDS.items():
         for field in fields(record):
             if getattr(record, field.name) is function:
@@ -97,8 +100,8 @@ def similar_public_bugs(source: str) -> Callable[[Bug], Bug]:
 
 
 SECOND = 1_000_000_000
-# Settings under which a partitioned leader steps down only after 8 seconds. Bugs that need an outdated leader then have
-# more time to show.
+# With these settings, a partitioned leader steps down only after 8 seconds. That gives bugs in a deposed leader more
+# time to show.
 SLOW_STEP_DOWN = Limits(check_quorum=8 * SECOND)
 # With these settings, the leader sends one entry at a time, so that followers lag behind for longer.
 SLOW_REPLICATION = Limits(entries_per_message=1, window=1)

@@ -41,8 +41,8 @@ from .planted_bug_decorators import (
 from .rules import RAFT, Quorum, VoterSets, quorum_value
 from .storage import DURABLE
 
-# Settings that make snapshot transfers frequent. Nodes take a snapshot every 20 entries and keep only 2 older ones, so
-# a follower that lags even slightly must be sent a snapshot.
+# Settings that make snapshot transfers frequent. Nodes take a snapshot every 20 entries, and keep only 2 of the log
+# entries that it covers. So a follower that lags even slightly must be sent a snapshot.
 FREQUENT_SNAPSHOTS = Limits(snapshot_entries=20, kept_entries=2)
 
 # --- applying ---------------------------------------------------------------------------------------------------------
@@ -100,9 +100,10 @@ def dedup_at_propose(session: Session, sequence: int, proposed: bool) -> Answer 
 @similar_public_bugs("atomix/atomix#982: there, each node expired sessions by its own clock; here, by counting uses")
 @planted(40, KEY_VALUE.get_session_without_touching, Limits(sessions=4))
 def session_expiry_by_own_use(sessions: dict[str, Session], name: str) -> Session | None:
-    """Marks a client session as recently used when the leader receives a request, which followers never see.
+    """Marks a client session as recently used as soon as the leader receives a request, before the request is logged.
 
-    The least recently used session is evicted first, so the leader and the followers then evict different sessions.
+    Only the leader does this. The least recently used session is evicted first, so the leader and the followers can
+    evict different sessions.
     """
     session = sessions.pop(name, None)
     if session is not None:
@@ -115,7 +116,10 @@ def session_expiry_by_own_use(sessions: dict[str, Session], name: str) -> Sessio
 @similar_public_bugs("a former bug of the built-in Raft store")
 @planted(0, KEY_VALUE.session_limit)
 def sessions_by_own_limit(_entry_limit: int, local_limit: int) -> int:
-    """Takes the session limit from each node's own options instead of from the log, so replicas can diverge."""
+    """Takes the maximum number of client sessions from the node's own options instead of from the log.
+
+    Nodes with different options then evict different sessions.
+    """
     return local_limit
 
 
@@ -163,7 +167,7 @@ def read_before_noop(commit_index: int, _first_index_of_term: int) -> int:
 @similar_public_bugs("etcd-io/etcd#20418, #21399, etcd-io/raft#397")
 @planted(28, RAFT.is_read_confirmed, SLOW_STEP_DOWN)
 def read_round_reused(quorum: Quorum, voter_sets: VoterSets, rounds: Mapping[str, int], required_round: int) -> bool:
-    """Confirms a read with replies to heartbeats that were sent before the read arrived."""
+    """Confirms leadership for a read with heartbeats that were sent before the read arrived."""
     return quorum_value(quorum, voter_sets, rounds) >= required_round - 1
 
 
@@ -184,7 +188,7 @@ def follower_read_no_wait(_applied: int, _index: int) -> bool:
 @similar_public_bugs("redpanda-data/redpanda#3003")
 @planted(42, RAFT.same_entry, SLOW_STEP_DOWN, bare=True)
 def reply_by_index(_waiter_term: int, _entry_term: int) -> bool:
-    """Gives a client the result at its write's log index, even if another leader has put a different entry there."""
+    """Replies to a write when its log index is applied, even if a new leader has replaced the entry at that index."""
     return True
 
 
@@ -250,8 +254,8 @@ def txn_in_two_entries(entry: Entry) -> tuple[Entry, ...]:
         return (entry,)
     first, rest = txn.then[:1], txn.then[1:]
     other_compares = tuple(compare for compare in txn.compares if compare.key != first[0].key)
-    # The client's response is built from the second entry, and the node would crash unless it has one result per
-    # operation. So a read takes the place of the operation that was moved to the first entry.
+    # The first operation has moved to its own log entry, so put a read in its place. The client's response is built
+    # from the remaining entry, and the node would crash if that entry had one result too few.
     second = Txn(other_compares, (Get(first[0].key), *rest), txn.otherwise)
     return (Entry(entry.term, Txn(txn.compares, first)), Entry(entry.term, second, entry.identity))
 
@@ -315,7 +319,7 @@ def installs_older_snapshot(_last_included: int, _commit: int) -> bool:
 @similar_public_bugs("scylladb/scylladb#9965")
 @planted(46, RAFT.should_keep_log_after_snapshot, FREQUENT_SNAPSHOTS)
 def snapshot_keeps_bad_suffix(local_term: int | None, _snapshot_term: int) -> bool:
-    """Keeps the log after the snapshot's last index, even if the entry at that index conflicts."""
+    """Keeps the log when installing a snapshot, even if the log conflicts with the snapshot's last entry."""
     return local_term is not None
 
 

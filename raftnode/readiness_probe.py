@@ -1,4 +1,7 @@
-"""Tests readiness with periodic linearizable reads, because a node that knows a leader may still fail to serve."""
+"""Tests whether a node is ready by sending it periodic linearizable reads.
+
+Knowing a leader is not enough, because such a node may still be unable to serve requests.
+"""
 
 from __future__ import annotations
 

@@ -3,22 +3,15 @@
 A read waits for three conditions:
 
 1. An entry of the leader's term is committed, so the leader's commit index is up to date.
-2. A majority has acknowledged a heartbeat round that was sent after the read arrived, so there was no newer leader.
-3. The state machine has applied the log up to the read's index.
+2. A majority has acknowledged heartbeats that were sent after the read arrived, so there was no newer leader.
+3. The state machine has applied the log up to the leader's commit index at the time of the read.
 
-**Leases** (`Limits.lease_drift`, off by default; thesis 6.4.1) replace the second condition. Every heartbeat then
-starts a new round. Once a quorum has acknowledged a round, the leader serves reads without further rounds for as long
-as the whole quorum withholds its votes. That time is counted from when the round was *sent*, and is shortened by the
-allowed clock drift and by a margin of one twentieth.
+Leases (thesis 6.4.1) let the leader skip the second condition. They are off unless `Limits.lease_drift` is set. With
+leases, each follower promises not to vote for a while after each heartbeat, even if it restarts. While a majority is
+bound by that promise, no new leader can be elected.
 
-Each voter reports in its replies how long it withholds its vote: its own `election_min`, measured on its own clock. It
-keeps this promise even if it no longer knows the leader, and even after a restart, which forgets the last contact with
-a leader and may change the node's options. A voter without `lease_drift`, or of release 9a751d1, promises nothing and
-does not count towards a lease. A leader that has sent TimeoutNow has no lease for the rest of its term, because that
-message may still arrive.
-
-Lease reads depend on bounded clock drift. If clocks exceed the bound, or a machine is suspended so that its clock
-stops, a deposed leader can return a stale value.
+Leases are safe only if clock drift stays within `lease_drift`. If a clock drifts more, or stops while its machine is
+suspended, a deposed leader can return a stale value.
 """
 
 from __future__ import annotations
@@ -83,9 +76,9 @@ def accept_read_requests(core: Core, requests: list[Request], now: int) -> None:
 
 
 def on_read_index(core: Core, message: ReadIndex, now: int) -> None:
-    """Handles a follower that wants to serve a read, and asks the leader how far it must first apply the log.
+    """Handles a ReadIndex request, in which a follower asks how far it must apply the log before serving a read.
 
-    If the message has a higher term than this node, the caller must already have made this node a follower.
+    If the request has a higher term than this node, the caller must already have made this node a follower.
     """
     if core.role != LEADER or message.term != core.term:
         _reject_read_index(core, message.follower, message.ticket)
@@ -117,6 +110,8 @@ def _start_heartbeat_round(core: Core) -> None:
 
 
 def _has_lease(core: Core, now: int) -> bool:
+    # After sending TimeoutNow, a leader has no lease for the rest of its term. Even if the transfer was aborted, that
+    # message may still arrive and start an election.
     is_transferring = core.told_to_stand or core.handover is not None
     return core.limits.lease_drift > 0 and core.rules.may_read_by_lease(now, core.lease_end, is_transferring)
 
@@ -127,6 +122,8 @@ def renew_lease(core: Core, now: int) -> None:
     leader_period_ns = core.limits.election_min
     while core.unacked_rounds:
         round_, sent_at = core.unacked_rounds[0]
+        # Each follower reports how long it will refuse to vote, measured on its own clock. A follower with leases
+        # disabled, or of an old release (9a751d1), reports 0 and so does not count towards the lease.
         periods_ns = {
             peer: rules.voter_no_vote_period(progress.no_vote_period_ns, leader_period_ns)
             for peer, progress in core.progress.items()
@@ -175,7 +172,8 @@ def serve_reads(core: Core) -> None:
 def _release_read_if_confirmed(core: Core, read: UnconfirmedRead, acked_rounds: dict[str, int]) -> bool:
     """Lets a read proceed if a quorum has confirmed this node's leadership since the read arrived.
 
-    Returns True if so. A local read then waits for its index to be applied. A follower's read gets a ReadIndexReply.
+    Returns whether the read may proceed. If a follower forwarded the read, that follower gets a ReadIndexReply. If a
+    client sent the read, it is queued until enough of the log is applied.
     """
     if not core.rules.is_read_confirmed(core.rules.quorum, core.voter_sets, acked_rounds, read.round):
         return False

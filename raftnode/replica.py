@@ -1,16 +1,16 @@
-"""Defines the state of one Raft node, and the helpers that all modules of the core use to change it.
+"""Defines the state of one Raft node, and the helper functions that change it.
 
-This module makes no decisions. Safety decisions are in `rules.py`; the protocol's behavior is in `elections.py`,
-`replication.py`, `reads.py` and their siblings.
+This module makes no decisions. The safety rules are in `rules.py`, and the protocol is in `elections.py`,
+`replication.py`, `reads.py` and similar modules.
 
-The core uses a few terms of its own:
+Names in these modules use the following terms:
 
-- A *persist* is one numbered `Persist` effect: an order to the driver to write to stable storage.
-- A *protocol event* is a `Note` effect: one line for the node's event log.
-- A *token* identifies a client request that waits for its reply.
-- A *round* is a counter that requests carry and replies repeat, so that a reply can be matched to its request.
-- An *incarnation* is a number that identifies a data directory. It changes when a node loses its disk.
-- A *no-vote period* is how long a node promises not to vote after it has heard from a leader. Leases rely on it.
+- A *persist* is a numbered request to write to disk (`Persist`).
+- A *protocol event* is one line in the node's event log (`Note`).
+- A *token* is the id of a client request.
+- A *round* is a sequence number in a request to a peer. The reply repeats it, so the two can be matched.
+- An *incarnation* is the id of a data directory. It changes when a node loses its disk.
+- A *no-vote period* is the time after a heartbeat during which a node promises not to vote. Leases rely on it.
 """
 
 from __future__ import annotations
@@ -75,45 +75,45 @@ class FollowerProgress:
     next: int = 1  # The index of the next entry to send. Invariant: next > match.
     # True while the leader searches for the point where the logs match, one message at a time (thesis 10.2.1).
     probing: bool = True
-    # While `probing`, the leader sends one AppendEntries at a time. This is True while it waits for the reply. Delayed
-    # replies to older messages must not change `next` meanwhile.
+    # While the leader searches for the point where the logs match, it sends one AppendEntries at a time. This is True
+    # while the leader waits for the reply. Delayed replies to older messages must not change `next` meanwhile.
     probe_sent: bool = False
     in_flight: deque[int] = field(default_factory=deque)  # The last log index of each unacknowledged AppendEntries.
     commit_sent: int = 0
     round_sent: int = 0
     round_acked: int = 0  # The latest heartbeat round that the follower has acknowledged in this term.
-    # How long the follower refuses to vote after each heartbeat. The leader's lease must not outlast the promises of a
-    # majority, or a new leader could be elected during the lease.
+    # After each heartbeat, this follower refuses to vote for this long. The leader uses it to compute its lease, which
+    # must end before a majority can vote again.
     no_vote_period_ns: int = 0
     contact_at: int = 0  # The time of the follower's last reply, in nanoseconds.
     incarnation: int = 0  # The id of the follower's data directory, or 0 if it has not reported one.
 
     # The snapshot that is being sent, because the entries that the follower needs have been compacted.
     snapshot: Snapshot | None = None
-    # Snapshots are sent in numbered parts, and this is the part that the follower needs next. Until the follower has
-    # said which that is, the field holds the total number of parts.
+    # The number of the snapshot part that the follower needs next. While the leader does not know that yet, the field
+    # holds the total number of parts, which is one past the last valid number.
     offset: int = 0
-    # The next snapshot part to send. The parts from `offset` up to this one were sent but are not acknowledged. The
-    # value "number of parts + 1" means that the leader has asked which part is needed, and awaits the reply.
+    # The number of the next snapshot part to send. Parts from `offset` to `next_part - 1` are sent but unacknowledged.
+    # The special value "total parts + 1" means that the leader is waiting for the follower to say which part it needs.
     next_part: int = 0
-    # The number of the first heartbeat after the latest snapshot parts were sent. If the follower replies to that
-    # heartbeat but has not acknowledged the parts, they count as lost and are sent again.
+    # Detects lost snapshot parts. This is the sequence number of the first heartbeat sent after the latest parts. If
+    # the follower replies to that heartbeat without having acknowledged the parts, the leader sends them again.
     part_round: int = 0
     # A follower that is receiving a snapshot will next need the entries after it. This is the snapshot's last index,
     # and the leader does not discard later entries. It is 0 if no entries are kept for this follower.
     retain_log_from: int = 0
 
-    # If the follower rejects an entry that it had acknowledged, it may have lost data, so the leader asks again. This
-    # is the heartbeat number of that second request, or 0 if there is none.
+    # If the follower rejects an entry that it had acknowledged, it may have lost data. To make sure, the leader sends
+    # another AppendEntries. This is the sequence number of that message, or 0 if no such check is running.
     recheck_round: int = 0
-    # Normally 0. If the follower has lost entries that it had acknowledged, this is the last index that it had
-    # acknowledged. It returns to 0 when the follower has those entries again.
+    # Normally 0. If the follower has lost acknowledged entries, this is the last index that it had acknowledged. It is
+    # reset to 0 once the follower has received those entries again.
     lost_index: int = 0
 
 
 @dataclass(slots=True)
 class UnconfirmedRead:
-    """A read that waits at the leader until a quorum has acknowledged heartbeats that were sent after it arrived.
+    """A read that waits at the leader until a quorum confirms that there is no newer leader.
 
     A read from a client sets the fields `token` (the request id) and `query`. A ReadIndex request from a follower sets
     `follower` and `ticket` (the follower's id for the request).
@@ -196,14 +196,13 @@ class Core:
     voter_sets: VoterSets = ()  # A quorum needs a majority of each of these sets.
     voters: tuple[str, ...] = ()  # The union of `voter_sets`.
     peers: tuple[str, ...] = ()  # All other nodes in the last committed configuration and in later ones.
-    # Maps each node's name to the id of its data directory, which reveals a node that has lost its disk. Two special
-    # keys hold the cluster id and the maximum number of sessions (`SETTINGS` in `configuration.py`).
+    # Maps each node's name to the recorded id of its data directory. A node that reports a different id has lost its
+    # disk. The cluster-wide settings are stored here too, under special keys (`SETTINGS` in `configuration.py`).
     known: dict[str, int] = field(default_factory=dict)
-    # The leader writes the id of each voter's data directory, and the cluster-wide settings, to the log. This is True
-    # if some of them may still be missing there.
+    # True if the leader may still have to append a voter's data directory id, or a cluster-wide setting, to the log.
     has_unrecorded_ids: bool = False
-    # The peers whose messages are ignored, because they lost their disk or belong to another cluster. Each maps to the
-    # id of its data directory, so that the warning is not repeated for the same directory.
+    # The peers that this node ignores because they lost their disk or belong to another cluster. The values are their
+    # data directory ids. They are kept so that the node logs only one warning per peer and directory.
     ignored_peers: dict[str, int] = field(default_factory=dict)
 
     # Persistent state (figure 2), which `Persist` effects write to disk.
@@ -229,13 +228,13 @@ class Core:
     election_timeout_ns: int = 0
     election_at: int = 0
     heard_at: int = -NEVER  # When this node last heard from a leader of this term.
-    # How long the node refuses to vote after it starts. Just before a restart, it may have promised a leader not to
-    # vote, and that leader's lease relies on the promise.
+    # How long the node refuses to vote after it starts. Before a restart, the node may have promised not to vote, and
+    # the leader's lease may still depend on that promise.
     startup_no_vote_period_ns: int = 0
     bound_until: int = -NEVER  # After a restart, the node neither votes nor campaigns until this time.
     round: int = 0  # Numbers a candidate's election attempts and a leader's heartbeats. It never decreases.
-    # The voters that have granted their vote in this election, each with the number of its replies. A correct node
-    # counts a voter once; the numbers exist for a deliberate bug that counts duplicated replies.
+    # The votes received in this election: voter -> number of replies. A correct node uses only the keys. The counts
+    # exist for a deliberate bug that counts a duplicated reply as a second vote.
     votes: dict[str, int] = field(default_factory=dict)
 
     # Disk writes are numbered from 1. `issued` is the last one requested, and `persisted` the last one completed.
@@ -246,12 +245,12 @@ class Core:
     # The disk writes that are not durable yet, as (write number, last log index, time of the request).
     unsynced: deque[tuple[int, int, int]] = field(default_factory=deque)
     durable: int = 0  # The local log is durable up to this index. Invariant: durable <= log.last_index.
-    # A new term or vote is reported in the event log only once it is on disk. This is the number of the disk write that
-    # the report waits for, or 0 if no report is waiting.
+    # The number of the pending disk write that stores a new term or vote, or 0 if there is none. The node reports the
+    # term and vote in its event log only after that write has finished.
     hard_state_persist: int = 0
     # The node periodically logs which term, vote and entries it has on disk. This is the time of the next report.
     durable_event_at: int = 0
-    # Disk writes are numbered. This is the one that stores the term and vote of this node's own candidacy.
+    # When this node becomes a candidate, it writes its new term and vote to disk. This is that write's number.
     candidacy_persist: int = 0
     log_was_reset: bool = False  # The current step has discarded the whole log in favor of a snapshot.
     compacted_to: int = 0  # The log files may drop the entries up to this index, because a snapshot covers them.
@@ -261,7 +260,7 @@ class Core:
     newest_snapshot_index: int = 0  # The last index of the newest snapshot, durable or not.
     saving_index: int = 0  # The last index of the local snapshot that is being written, or 0.
     snapshot_requested: bool = False
-    # This is the snapshot that is being received from the leader. Invariant: it includes entries beyond `commit`.
+    # The snapshot that is being received from the leader. Invariant: its last index is greater than `commit`.
     incoming: IncomingSnapshot | None = None
     storing_snapshot_id: str = ""  # The id of the received snapshot that is being written, or "".
 
@@ -293,8 +292,8 @@ class Core:
     # The reads for which this follower has sent ReadIndex to the leader: ReadIndex id -> [(request id, query)].
     tickets: dict[int, list[tuple[int, Query]]] = field(default_factory=dict)
     last_ticket: int = 0
-    # Reads for which the leadership check is done, and which now only wait until the log is applied up to their index.
-    # Each is (index, request id, query).
+    # Reads that have passed the leadership check, and now wait for the log to be applied. Each item is (log index to
+    # wait for, request id, query).
     ready_reads: list[tuple[int, int, Query]] = field(default_factory=list)
 
     # Problems that need an operator; see `operator_warnings.py`.
@@ -398,9 +397,10 @@ def replace_log_with_snapshot(core: Core, last: Base) -> None:
 
 
 def _truncate_unsynced(core: Core, first: int) -> None:
-    """Keeps unfinished disk writes from marking log indexes as durable whose entries were just truncated.
+    """Updates the pending disk writes after the log was truncated from index `first` on.
 
-    New entries may take those indexes, and the unfinished writes contain only the old ones.
+    When such a write finishes, it must not mark indexes from `first` on as durable. Those indexes may hold new entries
+    by then, but the write contains only the old entries.
     """
     clamp = core.rules.durable_index_after_truncation
     core.unsynced = deque((number, clamp(last, first), issued_at) for number, last, issued_at in core.unsynced)

@@ -82,10 +82,9 @@ def propose_command(core: Core, request: Request, command: Command) -> None:
 
 
 def _find_cached_answer(core: Core, identity: Identity | None) -> Answer | None:
-    """Looks up the stored result of a retried request before the request is added to the log.
+    """A hook for a deliberate bug that looks for retried requests too early, before they are added to the log.
 
-    On a correct node the result is always None, because retries are detected only when they are applied. The lookup
-    exists so that a deliberately buggy node can detect them here, which is too early.
+    On a correct node, this always returns None. A correct node detects a retry only when it applies the request.
     """
     if identity is None:
         return None
@@ -167,7 +166,8 @@ def _skip_compacted_entries(core: Core, message: AppendEntries) -> None:
 def _merge_entries(core: Core, first: int, entries: tuple[Entry, ...]) -> None:
     """Stores `entries` from index `first` on, and skips those that the log already has.
 
-    The log is truncated only at a conflict. Otherwise a delayed message would remove entries that arrived after it.
+    The log is truncated only if an entry conflicts. Always truncating would be wrong, because a delayed AppendEntries
+    would then delete newer entries.
     """
     rules = core.rules
     log = core.log
@@ -185,7 +185,7 @@ def _merge_entries(core: Core, first: int, entries: tuple[Entry, ...]) -> None:
 
 
 def _acknowledge_entries(core: Core, message: AppendEntries, match: int) -> None:
-    """Sends a successful AppendReply. Consecutive acknowledgements within a step are merged into one."""
+    """Sends a successful AppendReply. If the previous output was such a reply too, merges the two into one message."""
     round_ = message.round
     if core.effects:
         last_effect = core.effects[-1]
@@ -195,8 +195,8 @@ def _acknowledge_entries(core: Core, message: AppendEntries, match: int) -> None
                 core.effects.pop()
                 match = max(match, previous.match)
                 round_ = max(round_, previous.round)
-    # Reply with the request's term instead of this node's own. A leader of a later term then cannot mistake the reply
-    # for an acknowledgement of its own entries.
+    # Reply with the request's term, and not with this node's term. Then a leader of a later term cannot mistake the
+    # reply for an acknowledgement of its own entries.
     response = AppendReply(message.term, core.id, True, match, 0, 0, round_, core.incarnation, core.no_vote_period_ns)
     persist = core.rules.required_persist(ACKNOWLEDGEMENT, core.issued, core.dirty)
     core.effects.append(Send(message.leader, response, persist))
@@ -262,13 +262,10 @@ def on_append_reply(core: Core, now: int, message: AppendReply) -> None:
 
 
 def _on_new_incarnation(core: Core, progress: FollowerProgress, message: AppendReply) -> FollowerProgress:
-    """Handles a reply in which a follower reports an incarnation that this leader has not recorded for it.
+    """Records the data directory id ("incarnation") that a follower has reported. Returns the follower's progress.
 
-    An incarnation is the id of a node's data directory. If this is the follower's first report, the id is just stored.
-    If the follower reported a different id before, it has lost its disk, and with it the entries that it acknowledged.
-    The leader then resets its record of the follower's progress, except for the next index to send.
-
-    Returns the progress record that the caller must use from now on.
+    If the follower reported a different id earlier, it has lost its disk. Its earlier acknowledgements are then
+    worthless, so the leader starts a new progress record for it. The caller must use the returned record.
     """
     if progress.incarnation:
         progress = core.progress[message.follower] = FollowerProgress(next=progress.next)
@@ -281,15 +278,15 @@ def _on_rejection(core: Core, progress: FollowerProgress, message: AppendReply) 
     """Moves the follower's next index back, unless the rejection is stale."""
     rejected = message.match
     if not message.hint_index:
-        return  # The follower rejected an old message for its outdated term. That says nothing about its log.
+        return  # The follower rejected an old message because its term was stale, without comparing the logs.
     if rejected and rejected == progress.match:
         _check_for_lost_entries(core, progress, message)
         return
     is_for_earlier_probe = progress.probing and rejected != progress.next - 1
     if rejected <= progress.match or is_for_earlier_probe:
         return
-    # The follower's entry at the rejected index has the term `hint_term`. If the leader has earlier entries of that
-    # term, both logs match up to the last of them, so continue after it. Otherwise continue at the index that the
+    # The follower has a conflicting entry of term `hint_term`. If the leader also has entries of that term, the logs
+    # match up to the leader's last such entry, so retry from the next one. Otherwise, retry from the index that the
     # follower suggested.
     hint = message.hint_index
     if message.hint_term:
@@ -300,10 +297,10 @@ def _on_rejection(core: Core, progress: FollowerProgress, message: AppendReply) 
 
 
 def _check_for_lost_entries(core: Core, progress: FollowerProgress, message: AppendReply) -> None:
-    """Finds out whether a follower has lost data, when it rejects an entry that it had acknowledged before.
+    """Handles a follower that rejects an entry which it had already acknowledged. The follower may have lost data.
 
-    The rejection could also be a delayed message from before the acknowledgement. So the leader sends a new request. If
-    the follower rejects that one too, the entry is really gone.
+    The rejection could also be an old, delayed message. To find out, the leader sends a new AppendEntries. If the
+    follower rejects the new message too, the entry is really lost.
     """
     if not progress.recheck_round:
         core.round += 1
@@ -328,7 +325,10 @@ def _start_probing(core: Core, progress: FollowerProgress, next_index: int) -> N
 
 
 def on_connection_lost(core: Core, peer: str) -> None:
-    """Resends entries to a peer from its match index on, one message at a time, because those in flight may be lost."""
+    """Handles a broken connection to a peer, on which messages may have been lost.
+
+    The leader resends everything that the peer has not acknowledged, starting with one message at a time.
+    """
     progress = core.progress.get(peer)
     if progress is not None:
         _start_probing(core, progress, progress.match + 1)
@@ -397,8 +397,8 @@ def replicate_to_followers(core: Core, now: int) -> None:
         core.heartbeat_at = now + limits.heartbeat
         snapshots.abort_stalled_snapshot_transfers(core, now)
         if snapshots.is_sending_snapshot(core):
-            # Give this heartbeat a new number. When a follower replies to it, the leader knows that the snapshot parts
-            # sent earlier have either arrived or been lost.
+            # Give this heartbeat a new sequence number. A reply with that number tells the leader that all snapshot
+            # parts sent before the heartbeat have either arrived or been lost.
             core.round += 1
     elif not core.needs_broadcast:
         return
@@ -444,12 +444,12 @@ def replicate_to_followers(core: Core, now: int) -> None:
 
 
 def _record_round_time(core: Core, now: int, *, is_heartbeat: bool) -> None:
-    """Remembers when the heartbeats with the current number were first sent.
+    """Records when the current round of heartbeats was first sent.
 
-    If a quorum acknowledges them, the leader gets a lease for serving reads, which is measured from that time.
+    If a quorum acknowledges this round, the leader's read lease starts at the recorded time.
     """
     if is_heartbeat:
-        # A lease is extended only when a new heartbeat number is acknowledged, so give every heartbeat its own.
+        # Give every heartbeat a new sequence number, because only a reply with a new number extends the lease.
         core.round += 1
     if not core.unacked_rounds or core.unacked_rounds[-1][0] != core.round:
         if len(core.unacked_rounds) == MAX_UNACKED_ROUNDS:

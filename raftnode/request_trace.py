@@ -1,11 +1,11 @@
 """Records how a node processes one request, step by step, for a client that sends `trace=true`.
 
-The steps are inferred from outside the Raft core, which has no tracing code. While a traced request is pending, the
-server passes every input and output of the core, and its new state, to `record_core_step_in_traces`. This module only
-observes, and costs nothing while no request is traced.
+The Raft logic has no tracing code. Instead, this module infers the steps from the inputs, outputs and state of that
+logic, which the server passes to `record_core_step_in_traces`. Tracing changes nothing, and costs nothing while no
+request is traced.
 
-All times come from the clock of the responding node. For example, "a follower stored the entry" gets the time at which
-the follower's acknowledgement arrived.
+All times come from the clock of the responding node. For example, the step "a follower stored the entry" gets the time
+at which the follower's acknowledgement arrived.
 """
 
 from __future__ import annotations
@@ -195,9 +195,9 @@ def _trace_read(trace: RequestTrace, core: Core, event: Event, effects: Sequence
 
 
 def _locate_read(trace: RequestTrace, core: Core, elapsed_ns: int) -> None:
-    """Finds the traced read among the pending reads, and notes in the trace what it is waiting for.
+    """Finds the traced request among the pending reads, and records what the read is waiting for.
 
-    On a leader, it waits for replies to heartbeats. On a follower, it waits for the leader's ReadIndexReply.
+    A read on the leader waits for replies to heartbeats. A read on a follower waits for the leader's ReadIndexReply.
     """
     token = trace.request.token
     for read in core.read_waits:

@@ -32,7 +32,7 @@ LEASE_MARGIN_DIVISOR = 20
 VOTE = "vote"
 ACKNOWLEDGEMENT = "acknowledgement"
 REFUSAL = "refusal"
-QUESTION = "question"  # a request for a vote or for a read index
+QUESTION = "question"  # The message asks a peer for something: a vote or a read index.
 
 # --- quorums and membership -------------------------------------------------------------------------------------------
 
@@ -67,17 +67,17 @@ def configurations_after_truncation(
 ) -> list[IndexedConfiguration]:
     """Undoes the membership changes whose log entries were truncated (thesis 4.1).
 
-    The oldest configuration is always kept, because it has already been applied.
+    The first item of `configurations` is never removed, because the node has already applied that configuration.
     """
     later = [(index, configuration) for index, configuration in configurations[1:] if index < truncated_from]
     return configurations[:1] + later
 
 
 def membership_change_error(commit: int, first_of_term: int, configured_at: int, in_progress: bool) -> str | None:
-    """Returns the error code that rejects a new membership change, or None if the change may start.
+    """Returns an error code if the leader may not start a membership change now, and otherwise None.
 
     Only one change may be in progress at a time (thesis 4.1). The leader must also have committed an entry of its own
-    term, which is Ongaro's correction of 2015 (raft-dev, "bug in single-server membership changes").
+    term. Ongaro added this second rule in 2015 (raft-dev, "bug in single-server membership changes").
     """
     if commit < first_of_term:
         return "term-not-committed"
@@ -98,9 +98,11 @@ def is_caught_up(round_started_at: int, now: int, election_min: int) -> bool:
 def may_campaign(node_id: str, configurations: Sequence[IndexedConfiguration], commit: int) -> bool:
     """Checks whether the node may start an election.
 
-    It must be a voter in the last committed configuration or in a later one. So a node that is being removed may run
-    until its removal is committed, because it might be the only one that can win (thesis 4.2.2). A removed node, a
-    learner or a node that has not joined yet would only disrupt the cluster.
+    The node must be a voter in the last committed configuration or in a later one. Any other node would only disrupt
+    the cluster.
+
+    A node that is being removed still qualifies until its removal is committed. This is necessary, because it may be
+    the only node whose log is recent enough to win (thesis 4.2.2).
     """
     last_committed = max((position for position, (index, _) in enumerate(configurations) if index <= commit), default=0)
     return any(
@@ -124,21 +126,19 @@ def is_same_incarnation(recorded_id: int, reported_id: int) -> bool:
 
 
 def may_follow_leader(recorded_id: int, reported_id: int, local_cluster_id: int, leader_cluster_id: int) -> bool:
-    """Checks whether to follow a leader, which might have lost its disk or belong to another cluster.
+    """Checks whether to follow a leader that might have lost its disk or belong to another cluster.
 
-    Every data directory has a unique id, so a node that loses its disk gets a new one. `reported_id` is the id that the
-    leader sent, and `recorded_id` is the one that this node has on record for it. 0 means unknown.
-
-    - The ids match, or the leader runs an old release (9a751d1) that sends none: follow it.
-    - The ids differ: the leader has lost its disk. If its voters have too, it may lack committed entries (figure 2).
-      Follow it only if it still has this cluster's id. That shows that it was properly added to the cluster again, by a
-      log entry that this node has not received yet.
-    - No id is on record: follow it as a new member, unless it certainly leads another cluster.
+    A node that loses its disk gets a new data directory id. `reported_id` is the directory id that the leader sent, and
+    `recorded_id` is the id that this node has on record for the leader. 0 means unknown.
     """
+    # Follow a leader that still has its data directory. An old release (9a751d1) sends no id, and is followed too.
     if reported_id in {0, recorded_id}:
         return True
     if recorded_id:
+        # The leader has lost its disk, so it may lack committed entries (figure 2). Follow it only if it knows this
+        # cluster's id. In that case it has rejoined properly, and this node has just not heard about that yet.
         return local_cluster_id == leader_cluster_id != 0
+    # This node has no record of the leader. Follow it as a new member, unless it belongs to another cluster.
     return local_cluster_id in {0, leader_cluster_id}
 
 
@@ -189,17 +189,17 @@ def has_vote_quorum(quorum: Quorum, voter_sets: VoterSets, grants: Mapping[str, 
 
 
 def may_remain_leader(last_contact: int, now: int, limit: int) -> bool:
-    """Checks that the leader has heard from a quorum within `limit`, where 0 means no limit.
+    """Checks that the leader has heard from a quorum in the last `limit` nanoseconds. A `limit` of 0 always passes.
 
-    Otherwise the leader steps down, so that its clients try another node (thesis 6.2).
+    If the check fails, the leader steps down, so that its clients try another node (thesis 6.2).
     """
     return limit == 0 or now - last_contact < limit
 
 
 def last_contact(quorum_replied_at: int, disk_replied_at: int) -> int:
-    """Returns the last time at which the leader was known to be able to commit entries.
+    """Returns the earlier of two times: the last reply from a quorum, and the last response from the leader's disk.
 
-    It needs both a quorum and its own disk for that, so this is the earlier of their last responses (thesis 6.2;
+    A leader should step down if either one stays silent, because it needs both to commit entries (thesis 6.2;
     hashicorp/raft#503).
     """
     return min(quorum_replied_at, disk_replied_at)
@@ -208,8 +208,8 @@ def last_contact(quorum_replied_at: int, disk_replied_at: int) -> int:
 def may_send_timeout_now(match: int, last_index: int) -> bool:
     """Allows a leadership transfer only to a follower that has the leader's whole log (thesis 3.10).
 
-    Nodes with a longer log would deny their votes to any other follower, so its election could fail and leave the
-    cluster without a leader for a while.
+    A follower that lacks entries could lose its election, because nodes with a longer log would not vote for it. The
+    cluster would then have no leader for a while.
     """
     return match == last_index
 
@@ -239,7 +239,7 @@ def required_persist(_message_kind: str, last_write_number: int, has_unwritten_c
 
 
 def durable_index_after_truncation(last: int, truncated_from: int) -> int:
-    """Returns how far a pending disk write makes the log durable, if the log was truncated in the meantime.
+    """Returns the last log index that a pending disk write will make durable, after the log has been truncated.
 
     For example, a write covers the entries up to 9, and then entries 7 to 9 are truncated. The result is 6.
     """
@@ -263,7 +263,7 @@ def leader_has_committed_entry(local_term: int | None, leader_term: int) -> bool
 
 
 def previous_entry_matches(local_prev_term: int | None, prev_term: int) -> bool:
-    """Accepts entries only after an entry that both logs share (figure 2, AppendEntries, receiver 2)."""
+    """Checks that the follower has the entry that precedes the new entries (figure 2, AppendEntries, receiver 2)."""
     return local_prev_term == prev_term
 
 
@@ -345,7 +345,10 @@ def quorum_index(quorum: Quorum, voter_sets: VoterSets, matches: Mapping[str, in
 
 
 def may_commit(entry_term: int | None, own_term: int) -> bool:
-    """Lets a leader commit by counting replicas only for entries of its own term (section 5.4.2, figure 8)."""
+    """Checks that an entry is from the leader's current term (section 5.4.2, figure 8).
+
+    A leader must not commit an entry from an older term just because a majority has stored it.
+    """
     return entry_term == own_term
 
 
@@ -412,7 +415,7 @@ def admit(command: Command, _get_value: Callable[[str], Value]) -> Command | Ans
 
 
 def entries_for_command(entry: Entry) -> tuple[Entry, ...]:
-    """Stores a command as a single entry, so that not even a crash can separate its parts (section 5.3)."""
+    """Puts a command into one log entry, so that a transaction commits completely or not at all (section 5.3)."""
     return (entry,)
 
 
@@ -425,7 +428,10 @@ def pending_write_outcome_on_step_down() -> Outcome | None:
 
 
 def same_entry(waiter_term: int, entry_term: int) -> bool:
-    """Checks that an applied entry is the one that a client waits for. The index alone does not identify an entry."""
+    """Checks that an applied entry is the write that a client is waiting for, by comparing their terms.
+
+    The log index is not enough, because a later leader may have put a different entry at the same index.
+    """
     return waiter_term == entry_term
 
 
@@ -440,15 +446,18 @@ def read_index(commit_index: int, first_index_of_term: int) -> int:
 
 
 def lease_start(sent_at: int, _acknowledged_at: int) -> int:
-    """Returns the start of a lease: the time when the heartbeats were sent, not acknowledged (thesis 6.4.1)."""
+    """Returns the start of a lease, which is the time when the leader sent the heartbeats (thesis 6.4.1).
+
+    Starting when the replies arrive would be unsafe, because the followers' election timers start earlier.
+    """
     return sent_at
 
 
 def patience(min_election_timeout: int, withholds_votes: bool, max_clock_drift: int) -> int:
-    """Returns how long a node promises its leader not to vote after each heartbeat. Leader leases rely on that.
+    """Returns the length of a follower's promise not to vote, which it makes at each heartbeat.
 
-    The promise must hold even if the node restarts. Only nodes with leases enabled wait before voting after a restart,
-    so all other nodes return 0.
+    Leader leases rely on this promise, so it must hold even across a restart. A node with leases disabled may vote
+    right after a restart. Such a node can promise nothing, so the result is 0.
     """
     if withholds_votes and max_clock_drift:
         return min_election_timeout
@@ -456,10 +465,10 @@ def patience(min_election_timeout: int, withholds_votes: bool, max_clock_drift: 
 
 
 def voter_no_vote_period(reported: int, _leader_period: int) -> int:
-    """Returns how long the leader may assume that a follower will not vote after a heartbeat.
+    """Returns the time after a heartbeat during which the leader can rely on a follower not to vote.
 
-    This is the period that the follower reported. The leader's own period would be unsafe, because the follower may be
-    configured with a shorter election timeout (thesis 6.4.1).
+    The leader uses the value that the follower reported. Using its own setting would be unsafe, because the follower
+    may have a shorter election timeout (thesis 6.4.1).
     """
     return reported
 
@@ -481,10 +490,10 @@ def may_read_by_lease(now: int, end: int, is_transferring: bool) -> bool:
 
 
 def no_vote_period_after_restart(promised: int) -> int:
-    """Returns how long a restarted node withholds its vote (thesis 6.4.1).
+    """Returns how long a node must refuse to vote after a restart (thesis 6.4.1).
 
-    The node has forgotten when it last heard from a leader, which may still hold a lease. It therefore assumes that the
-    last contact was at the moment of the restart.
+    A leader may still hold a lease, but the node has forgotten when it got the last heartbeat. To be safe, the node
+    waits as if it had received a heartbeat at the moment of the restart.
     """
     return promised
 

@@ -1,7 +1,7 @@
-"""Runs a real node: feeds events from sockets, disk and timers into the Raft core, and performs the core's effects.
+"""Runs a real node: passes input from sockets, disk and timers to the Raft logic, and performs the resulting actions.
 
-Input that arrives during one iteration of the event loop is queued, and then passed to the core as one batch. Output
-follows one rule: a Send or a Reply is dispatched only once all Persist effects up to its `after` are durable.
+Input that arrives during one iteration of the event loop is passed on as one batch. Each outgoing message or reply
+names a disk write in its field `after`. The server holds it back until that write and all earlier writes are durable.
 
 This module must not make any Raft decisions. Connections are handled in `http_connections.py` and `peers.py`, and disk
 writes in `storage_threads.py`.
@@ -171,10 +171,10 @@ class RunningNode:
     snapshot_events: list[SnapshotEvent] = field(default_factory=list)
     durable: int = 0  # The number of the last disk write that the log thread has reported as durable.
 
-    # Work in progress. A "token" is the numeric id of a client request.
+    # These fields track unfinished disk writes and client requests. A "token" is the numeric id of a client request.
     persists: list[Persist] = field(default_factory=list)  # the disk writes that the current batch has requested
-    # Disk writes are numbered. This is the last one whose completion was passed on to the Raft core. It lags behind
-    # `durable` until the next batch of input is processed.
+    # The number of the last finished disk write that the Raft logic has been told about. It catches up with `durable`
+    # when the next batch of input is processed.
     persisted: int = 0
     # Messages and client replies that may be sent only after a disk write finishes, keyed by that write's number.
     deferred: dict[int, list[Send | Reply]] = field(default_factory=dict)
@@ -184,7 +184,7 @@ class RunningNode:
     # When each client request times out, as (deadline in nanoseconds, request id), earliest first.
     timeouts: deque[tuple[int, int]] = field(default_factory=deque)
     last_token: int = 0
-    # A leader hands over its leadership before it shuts down. This is the request id of that transfer, if it has begun.
+    # The request id of the leadership transfer that a leader starts before it shuts down, or None before that.
     shutdown_transfer_token: int | None = None
     is_batch_scheduled: bool = False
     timer: asyncio.TimerHandle | None = None
@@ -203,7 +203,10 @@ def log_line(text: str) -> None:
 
 
 def schedule_input_batch(node: RunningNode) -> None:
-    """Schedules the queued input to be processed after this loop iteration's other callbacks, which may add more."""
+    """Schedules the processing of queued input.
+
+    The event loop first runs the other callbacks that are ready, so any input from them joins the same batch.
+    """
     if not node.is_batch_scheduled:
         node.is_batch_scheduled = True
         node.loop.call_soon(process_input_batch, node)
@@ -393,7 +396,7 @@ def send_message_or_reply(node: RunningNode, effect: Send | Reply) -> None:
                 stop_node(node, EXIT_DISK, str(error))
                 return
             if message_with_data is None:
-                # This message was to carry part of a snapshot that a newer one has replaced on disk, so drop it.
+                # Drop the message. It belongs to an old snapshot, whose file a newer snapshot has replaced.
                 return
             message = message_with_data
         node.peers.send(effect.to, message)
@@ -748,7 +751,8 @@ async def run_node(
     node.log_writer.start()
     node.snapshot_writer.start()
     sync_peers_with_configuration(node)
-    # Exclude the long-lived objects from startup from garbage collection, to keep its pauses short.
+    # The objects created during startup live for a long time. Let the garbage collector skip them, to keep its pauses
+    # short.
     gc.freeze()
     gc.set_threshold(50_000, 20, 50)
     gc.enable()

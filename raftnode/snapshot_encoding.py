@@ -1,10 +1,10 @@
-"""Encodes a snapshot's content as parts that each fit into a record or a frame, however large the store is.
+"""Splits a snapshot's content into parts that are small enough for one disk record or one network message.
 
-A part is the MessagePack array [kind, {key: value}]. The DATA parts come first and then the SESSIONS parts, both in the
-state machine's order, so equal states produce equal parts.
+A part is the MessagePack array [kind, {key: value}]. The parts of kind DATA come first, followed by those of kind
+SESSIONS. Keys keep the state machine's order, so equal states produce equal parts.
 
-Appends can grow a single value beyond the size limit of any request or frame. A part longer than MAX_PART_BYTES is
-therefore split into fragments: [MORE, bytes] for all but the last, then [LAST, bytes]. This module does no I/O.
+A single list can grow too large for one part. So a part longer than MAX_PART_BYTES is split again into fragments. The
+last fragment is [LAST, bytes], and the earlier ones are [MORE, bytes]. This module does no I/O.
 """
 
 from __future__ import annotations

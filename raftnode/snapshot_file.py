@@ -2,12 +2,12 @@
 
     RAFTSNAP | header record: format, cluster, last included entry, configuration | one record per part | footer record
 
-The footer holds the number of parts and their digest. A file gets its final name only after all of it is durable, so an
-incomplete file with that name is damaged and the node refuses to start. Older snapshots are deleted once the newer one
-is durable.
+The footer holds the number of parts and their hash. A file is renamed to its final name only once it is durable. So if
+such a file is incomplete, the disk has damaged it, and the node refuses to start. Older snapshots are deleted once the
+newer snapshot is durable.
 
-Writing is a generator that yields between steps. This lets the caller do other work in between, and lets the simulator
-crash a node at any step. This module makes no Raft decisions and starts no threads (see `storage_threads.py`).
+The functions that write are generators, which yield between disk operations. The caller can do other work in between,
+and the simulator can crash the node there. This module starts no threads (see `storage_threads.py`).
 """
 
 from __future__ import annotations
@@ -176,10 +176,10 @@ class SnapshotFiles:
     # --- Reading ------------------------------------------------------------------------------------------------------
 
     def filled(self, message: InstallSnapshot) -> InstallSnapshot | None:
-        """Returns an outgoing InstallSnapshot message with its part of the snapshot file read into `data`.
+        """Reads a part of the snapshot from disk, and returns a copy of the message with that part as its `data`.
 
-        A message that only asks which part the follower needs has no data, and is returned unchanged. The result is
-        None if a newer snapshot has replaced the file. Raises DamagedError if the part is corrupt, or OSError.
+        Returns None if a newer snapshot has replaced the file. A message that needs no data is returned unchanged.
+        Raises DamagedError if the part is corrupt, and OSError if the read fails.
         """
         if message.offset >= message.snapshot.frames:
             return message
@@ -206,7 +206,11 @@ class SnapshotFiles:
         return bytes(record.payload)
 
     def load(self, is_intact: ChecksumTest) -> Loaded | None:
-        """Returns the newest snapshot, if any. Raises DamagedError if it is corrupt, or ForeignError."""
+        """Returns the newest snapshot, or None if there is none.
+
+        Raises DamagedError if the file is corrupt, and ForeignError if it has an unknown format or is from another
+        cluster.
+        """
         names = [name for name in self._files.names(self._directory) if is_snapshot(name)]
         if not names:
             return None

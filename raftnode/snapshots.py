@@ -1,18 +1,14 @@
 """Takes snapshots, compacts the log, and sends snapshots to followers that lag too far (paper 7, thesis 5).
 
-A step takes a shallow copy of the state, which is enough because values are never modified in place. The driver encodes
-and writes the copy (`SaveSnapshot`) while the node keeps serving. Once the snapshot is durable, the entries that it
-includes are dropped from the log, except for a tail for slow followers.
+To take a snapshot, the node makes a shallow copy of its state. That is enough because values are never modified in
+place. The server writes the copy to disk in the background. The log entries that the snapshot covers are then
+discarded, except for the newest ones, which slow followers may still need.
 
-A follower that needs dropped entries receives the snapshot in parts, several at a time. It accepts parts in order and
-reports the one that it expects next. An interrupted transfer therefore resumes where it stopped, even under another
-leader that has the same snapshot. The core has no access to files, so the driver fills in the data of each part.
+A follower that needs discarded entries is sent the snapshot in parts. The follower reports which part it needs next. So
+an interrupted transfer can resume, even under a new leader that has the same snapshot.
 
-During a transfer, the leader keeps the entries after the snapshot and postpones newer snapshots. The follower therefore
-catches up as long as it receives data faster than clients write it.
-
-If a follower crashes after it has stored a snapshot but before it has discarded its log, it finds both at restart and
-applies the rule of figure 13 again.
+During a transfer, the leader postpones new snapshots and keeps the log entries that follow the snapshot. So the
+follower catches up as long as it receives data faster than clients write it.
 """
 
 from __future__ import annotations
@@ -57,8 +53,8 @@ def maybe_take_snapshot(core: Core) -> None:
     new_bytes = core.log.bytes_after(core.newest_snapshot_index)
     is_due = core.rules.is_snapshot_due(new_entries, new_bytes, limits.snapshot_entries, limits.snapshot_bytes)
     if is_due and is_sending_snapshot(core):
-        # A follower is still receiving the current snapshot. A new snapshot would make it start over, and a slow
-        # follower might never finish. So let the log grow further than usual first.
+        # Postpone the new snapshot until the log reaches a higher size limit. A follower is still receiving the current
+        # snapshot, and a new snapshot would make it start over. A slow follower might then never finish.
         is_due = core.rules.is_snapshot_due(new_entries, new_bytes, *_limits_during_transfer(core))
     if is_due or core.snapshot_requested:
         _take_snapshot(core)
@@ -123,7 +119,7 @@ def _compact_log(core: Core) -> None:
         return
     log.compact(base)
     while len(core.configurations) > 1 and core.configurations[1][0] <= base:
-        # The next configuration is already within the discarded part of the log, so the oldest one is obsolete.
+        # Drop the oldest cluster configuration, because the snapshot already covers a newer one.
         del core.configurations[0]
     core.durable = max(core.durable, base)  # The compacted entries are durable, because the snapshot holds them.
     core.compacted_to = base
@@ -133,11 +129,10 @@ def _compact_log(core: Core) -> None:
 
 
 def _release_retained_entries(core: Core, base: int) -> None:
-    """Stops keeping old log entries for followers that are catching up from a snapshot, where that is possible.
+    """Decides which followers may still keep the leader from discarding its log entries up to `base`.
 
-    Such a follower needs the entries after its snapshot, so the leader delays discarding them. The leader now wants to
-    discard the entries up to `base`. It stops waiting for each follower that needs none of those. If the log has grown
-    too long, it stops waiting for all followers.
+    A follower that catches up from a snapshot needs the entries after that snapshot, so the leader keeps them. This
+    ends once the follower needs no entry up to `base`. It ends for all followers if the log has grown too long.
     """
     max_entries, max_bytes = _limits_during_transfer(core)
     log = core.log
@@ -151,8 +146,8 @@ def _release_retained_entries(core: Core, base: int) -> None:
 def _limits_during_transfer(core: Core) -> tuple[int, int]:
     """Returns how far the log may grow, as (entries, bytes), while a follower is receiving a snapshot.
 
-    These limits are higher than usual, to give the follower time to finish. A larger snapshot takes longer to send, so
-    they grow with its size: the byte limit is at least the size of the snapshot.
+    The limits are higher than usual, to give the follower time to finish. They also grow with the size of the snapshot,
+    because a larger snapshot takes longer to send.
     """
     limits = core.limits
     factor = TRANSFER_GRACE_FACTOR
@@ -231,7 +226,7 @@ def _install_snapshot(core: Core, event: SnapshotReady) -> None:
 
 
 def _send_install_reply(core: Core, leader: str, snapshot: Snapshot, offset: int, *, done: bool) -> None:
-    """Tells the leader which part of the snapshot this node needs next, or with `done` that it needs no more."""
+    """Tells the leader which part of the snapshot this node needs next. `done` means that no more parts are needed."""
     match = 0
     if done:
         match = snapshot.last.index
@@ -243,7 +238,10 @@ def _send_install_reply(core: Core, leader: str, snapshot: Snapshot, offset: int
 
 
 def on_install_reply(core: Core, now: int, message: InstallReply) -> None:
-    """Updates the progress of a snapshot transfer. The caller has checked that this node leads the reply's term."""
+    """Updates the progress of a snapshot transfer from a follower's reply.
+
+    The caller has checked that this node is the leader, and that the reply is from the current term.
+    """
     progress = core.progress.get(message.follower)
     if progress is None or progress.incarnation != message.incarnation:
         return  # Ignore the reply: the follower has left the cluster, or its disk has been replaced.
@@ -255,8 +253,8 @@ def on_install_reply(core: Core, now: int, message: InstallReply) -> None:
         core.needs_broadcast = True
         _finish_transfer(core, progress, min(message.match, core.log.last_index))
     elif message.offset == snapshot.frames:
-        # The follower has all parts, but is still writing them to disk. Ask it again whether it is done once it has
-        # replied to the next heartbeat.
+        # The follower has all parts, but is still writing them to disk. Wait for its reply to the next heartbeat, and
+        # then ask whether it has finished.
         progress.offset = message.offset
         progress.next_part = message.offset + 1
         progress.part_round = core.round + 1

@@ -1,11 +1,11 @@
-"""The store's key-value data: a dict that can also iterate over its keys in sorted order.
+"""The store's key-value data: a dict that can also iterate over its keys in sorted order, for scans.
 
-Scans need sorted keys. The keys are kept in sorted runs that are merged as they grow, as in a log-structured merge
-tree. With a million keys, one page of a scan takes a millisecond, and inserting a key costs half a microsecond more
-than in a plain dict. Overwriting a key costs nothing extra.
+The keys are kept in several sorted lists, which are merged as they grow, as in an LSM tree. With a million keys, one
+page of a scan takes a millisecond. Inserting a key takes half a microsecond longer than in a plain dict, and
+overwriting a key costs nothing extra.
 
-The alternatives are worse: sorted blocks, as in `sortedcontainers`, cost eight times as much as the dict, and sorting
-at the first scan would block the node for a second. This module knows nothing about Raft, sessions or commands.
+Two simpler designs are too slow. The approach of `sortedcontainers` costs eight times as much as a plain dict. Sorting
+all keys at the first scan would block the node for a second.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ MAX_UNSORTED_KEYS = 4096
 """New keys are sorted into a run once there are this many. That takes a millisecond or two."""
 MAX_MERGED_RUN_KEYS = 16 * MAX_UNSORTED_KEYS
 """Runs of this length are not merged further, so that no write takes more than a few milliseconds."""
-# A deleted key stays in the sorted index until a purge. A purge examines this many keys at a time.
+# Deleted keys are removed from the sorted index later, in small cleanup passes. Each pass examines this many keys.
 KEYS_PER_PURGE = 1024
 REMOVALS_PER_PURGE = 64
 
@@ -35,7 +35,8 @@ class SortedStore(dict[str, Value]):
         # The total size of all values returned to clients. The Raft core watches it to limit how much work it does at
         # once.
         self.response_bytes = 0
-        # The key index is a set of sorted lists. Each live or deleted key is in one of them or in `_unsorted_keys`.
+        # The keys are indexed in several sorted lists. Every key is in one of these lists or in `_unsorted_keys`. A
+        # deleted key stays there until it is cleaned up.
         self._runs: list[list[str]] = []
         self._unsorted_keys: list[str] = []
         self._tombstones: dict[str, None] = {}  # deleted keys that have not been purged from the sorted index yet
@@ -47,7 +48,10 @@ class SortedStore(dict[str, Value]):
             self.add_all(items)
 
     def add_all(self, items: Mapping[str, Value]) -> None:
-        """Adds keys that are all new. Sorting holds the GIL, so a large store must be added in several calls."""
+        """Adds key-value pairs whose keys are not in the store yet.
+
+        Pass a large amount of data in several calls. Each call sorts its keys, and sorting blocks all other threads.
+        """
         self.update(items)
         self._add_run(sorted(items))
 

@@ -1,24 +1,14 @@
-"""The data directory: a segmented write-ahead log, the snapshot that it continues from, and recovery after a restart.
+"""Manages the data directory: writes the write-ahead log, and recovers the log and the snapshot after a restart.
 
-The segments, named `log-<number of the first record>.wal`, hold all the persistent state of the Raft paper's figure 2
-as checksummed records (`checksummed_records.py`). The first record of a segment is a header with the format, the node,
-the cluster and the current hard state. Every other record holds a MessagePack list of the Persist effects that were
-made durable together. This design has the following consequences:
+The log holds all of Raft's persistent state: the term, the vote and the entries. It is split into files ("segments")
+named `log-<number of the first record>.wal`. A segment starts with a header, and then has one record for each batch of
+writes. `checksummed_records.py` defines the record format.
 
-- The hard state and the entries share a record. There is no write order between two files to get wrong, and a crash
-  cannot separate a truncation from the entries that replace the truncated ones.
-- Checksums are chained across all segments, so recovery notices any record or older segment that was lost, duplicated
-  or moved.
-- Each write appends one record, and the next write starts only after the previous one is synced. A power failure can
-  therefore damage only the last record, in whatever order the disk stores its sectors. Damage that is followed by a
-  valid record or by another segment has a different cause, such as a flipped bit or a disk that lost synced data. In
-  that case the node refuses to start.
-- A flipped bit in the very last record looks like a torn write and is truncated like one, so the node can silently
-  lose its copy of the last write that it acknowledged. This is outside the fault model: only a later record can prove
-  that a record was once complete. For the same reason, deleting the newest segment goes unnoticed.
-- A segment is renamed into place once its header is durable, and a new segment starts when the current one is large
-  enough. An old segment is deleted once a durable snapshot (`snapshot_file.py`) covers all entries that no newer
-  segment has. Disk usage and recovery time therefore depend only on what was written since the last snapshot.
+Each record is synced before the next one is written, so a power failure can damage only the last record. Recovery cuts
+off a damaged last record. If an earlier record is damaged or missing, the node refuses to start.
+
+Old segments are deleted once a snapshot (`snapshot_file.py`) covers their entries. So disk usage and recovery time
+depend only on what was written since the last snapshot.
 
 This module makes no Raft decisions and starts no threads (see `storage_threads.py`).
 """
@@ -85,7 +75,7 @@ class TornTail(msgspec.Struct, frozen=True):
 class Recovered(msgspec.Struct, frozen=True):
     """The state that recovery has read from a data directory: the term and vote, the log, and the snapshot.
 
-    `base` is the entry before `entries[0]`. It is at or before the snapshot's last entry.
+    `base` describes the log entry just before `entries[0]`. The snapshot covers the log at least up to `base`.
     """
 
     hard_state: HardState
@@ -97,8 +87,8 @@ class Recovered(msgspec.Struct, frozen=True):
     base: Base = NO_LOG
     loaded: Loaded | None = None  # the snapshot, if there is one
     incarnation: int = 0  # the id that the directory was given when it was created, or 0 if it has none
-    # How long the node must refuse to vote after this restart, in nanoseconds. A leader's lease may still rely on a
-    # promise not to vote that the node made before it stopped.
+    # How long the node must refuse to vote after this restart, in nanoseconds. The node may have promised not to vote
+    # before it stopped, and the leader's lease may still depend on that promise.
     patience: int = 0
 
 
@@ -112,8 +102,9 @@ class _SegmentHeader(msgspec.Struct, frozen=True):
     term: int = 0  # the node's term when this log segment was created
     vote: str = ""
     incarnation: int = 0  # the unique id of the data directory; a node that has lost its directory is a different node
-    # A secret random number that is mixed into the checksums of the later records. Without it, a client could write a
-    # value that recovery mistakes for a valid record.
+    # A secret random number that is mixed into the checksums of the later records. It keeps clients from writing a
+    # value that looks like a valid record. If a crash tore such a write, recovery would find a "valid" record after the
+    # torn one, conclude that the log is damaged, and refuse to start.
     salt: int = 0
 
 
@@ -131,7 +122,10 @@ def always_require_fsync(_batch: Sequence[Persist]) -> bool:
 
 
 def put_batch_in_one_record(batch: Sequence[Persist], _last: HardState) -> Sequence[Sequence[Persist]]:
-    """Puts the entire batch into one record, so that no part of the batch can be durable without the rest."""
+    """Puts the entire batch into one record, so that no part of the batch can be durable without the rest.
+
+    For example, a crash cannot separate new entries from their term, or from the truncation that made room for them.
+    """
     return (batch,)
 
 
@@ -144,14 +138,19 @@ def raise_sync_error(error: OSError, _retry: Callable[[], None]) -> None:
 
 
 def is_torn_write(next_valid_offset: int | None) -> bool:
-    """Checks whether a corrupt record is a torn write, which is possible only if no valid record follows it."""
+    """Checks whether a corrupt record is a torn write, which is possible only if no valid record follows it.
+
+    A flipped bit in the very last record also passes this check, so the node can silently lose its last acknowledged
+    write. This is a known limit: only a later record can prove that a record was once complete. For the same reason,
+    recovery does not notice if the newest log file was deleted.
+    """
     return next_valid_offset is None
 
 
 def file_size_without_torn_tail(valid_size: int, _file_size: int) -> int:
     """Returns the size to which recovery truncates a file to remove a torn write.
 
-    Records appended after a torn write could never be read back.
+    The torn write must be removed, because the next recovery would stop there and never read the records after it.
     """
     return valid_size
 
@@ -250,7 +249,7 @@ class _Replay:
     checksum: int = NO_RECORD  # the checksum of the last valid record
     valid_size: int = 0  # the number of valid bytes read from the current segment file
     segments: list[Segment] = field(default_factory=list)
-    # The start of the error message for a gap between the snapshot and the first entry in the log files.
+    # The start of the error message to use if entries are missing between the snapshot and the log files.
     gap_message: str = ""
 
 
@@ -356,7 +355,8 @@ def _replay_segments(
     if not names:
         if snapshot is not None:
             raise DamagedError(f"{directory} has a snapshot and no log: {DATA_LOSS_ADVICE}")
-        if files.exists(f"{directory}/{STARTS_FILE}"):  # the node has run here before, so its log is missing
+        # This is not a new directory, so its log files must have been lost.
+        if files.exists(f"{directory}/{STARTS_FILE}"):
             raise DamagedError(f"{directory} was in use before and has no log: {DATA_LOSS_ADVICE}")
         names = [FIRST_SEGMENT_NAME]
         _write_atomically(files, directory, FIRST_SEGMENT_NAME, encode_segment_header(NO_RECORD, replay.header)[0])
@@ -423,8 +423,8 @@ class WriteAheadLog:
         compacted_index = max(persist.compacted for persist in batch)
         size_limit = self.segment_bytes
         if compacted_index:
-            # A snapshot has made old entries unnecessary, but only whole log files can be deleted. So switch to a new
-            # file sooner than usual, which allows a later snapshot to delete the current one.
+            # After a snapshot, start a new log file sooner than usual. Old entries can be deleted only as whole files,
+            # and never from the file that is still being written.
             size_limit //= 8
         if self.newest_segment_bytes >= size_limit:
             self._start_segment()
@@ -466,7 +466,7 @@ class WriteAheadLog:
         self.segments.append(Segment(number))
 
     def _delete_segments_up_to(self, index: int) -> None:
-        """Deletes the oldest log segments that hold no needed entries. Entries after `index` are needed."""
+        """Deletes the oldest log files, as far as that is possible without losing any entry after `index`."""
         while len(self.segments) > 1:
             first_remaining = min(*(segment.lowest_index for segment in self.segments[1:]), self.last_index + 1)
             if first_remaining - 1 > index:
@@ -500,9 +500,10 @@ def _write_atomically(files: Files, directory: str, name: str, content: bytes) -
 def _increment_start_count(files: Files, directory: str, *, is_log_empty: bool) -> int:
     """Adds 1 to the file that counts how often the node has started, and returns the new count.
 
-    The node derives the numbers of its requests to peers from this count. So after a restart, it cannot mistake a reply
-    to its previous process for a reply to a new request. That works only if no count is used twice, so a missing file
-    is an error unless the log is empty too.
+    The count makes the ids of requests to peers unique across restarts. So the node cannot mistake a reply from before
+    a restart for a reply to a new request.
+
+    If the file is missing but the log is not empty, this raises DamagedError. Counting from 1 again would reuse ids.
     """
     path = f"{directory}/{STARTS_FILE}"
     starts = 1 + _read_number(files, path, "how often this node was started", may_be_missing=is_log_empty)
@@ -511,10 +512,10 @@ def _increment_start_count(files: Files, directory: str, *, is_log_empty: bool) 
 
 
 def _record_no_vote_period(files: Files, directory: str, patience_ns: int) -> int:
-    """Stores how long this node promises not to vote after a heartbeat, and returns the longest value ever stored.
+    """Stores how long this node promises not to vote after a heartbeat. Returns the longest period ever stored.
 
-    A leader's lease relies on that promise. If the node restarts with a shorter election timeout, a lease based on the
-    old, longer promise may still be running. So the node must wait for the longest period before it votes.
+    After a restart, the node must wait for the longest period before it votes. It may have been restarted with a
+    shorter election timeout, while a leader's lease still relies on the old, longer promise.
     """
     path = f"{directory}/{PATIENCE_FILE}"
     stored_ns = _read_number(files, path, "for how long this node withholds its votes", may_be_missing=True)
@@ -524,9 +525,10 @@ def _record_no_vote_period(files: Files, directory: str, patience_ns: int) -> in
 
 
 def mark_committed_entry_conflict(files: Files, directory: str, reason: str) -> None:
-    """Writes a marker file that prevents restarts, after a leader has contradicted an entry committed on this node.
+    """Writes a marker file that keeps this node from starting again.
 
-    A restarted node would forget its commit index, and let the leader overwrite the committed entry.
+    This is called when a leader's log conflicts with an entry that this node has committed. After a restart, the node
+    would have forgotten its commit index, and would let the leader overwrite that entry.
     """
     _write_atomically(files, directory, OVERRULED_FILE, reason.encode())
 
@@ -608,8 +610,8 @@ def open_log(
     replay = _Replay(_SegmentHeader(FORMAT, node, cluster, record=1, incarnation=incarnation, salt=salt))
     torn, size = _replay_segments(files, directory, storage, replay, loaded)
     if loaded is not None and loaded.snapshot.last.term > replay.hard_state.term:
-        # The node crashed after storing a snapshot but before storing its term, so take the term from the snapshot.
-        # The node cannot have voted in that term, because it stores a term before it sends a vote in it.
+        # The node crashed after it stored a snapshot, but before it stored the new term. Take the term from the
+        # snapshot. An empty vote is safe, because the node never sends a vote before the term is on disk.
         replay.hard_state = HardState(loaded.snapshot.last.term, "")
     base = _find_log_base(replay, loaded)
     handle = files.open(f"{directory}/{segment_file_name(replay.segments[-1].first_record)}")

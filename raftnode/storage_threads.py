@@ -129,8 +129,8 @@ class SnapshotWriterThread(_StorageThread[SaveSnapshot | KeepSnapshot]):
 
     def _process_queue(self) -> None:
         while True:
-            # Each task holds a copy of the whole store. Pass it on directly, because a local variable would keep that
-            # copy in memory while this thread waits for the next task.
+            # Do not store the task in a local variable. A task holds a copy of the whole store, and the variable would
+            # keep that copy in memory while this thread waits for the next task.
             self._write_snapshot(self._queue.get())
 
     def _write_snapshot(self, effect: SaveSnapshot | KeepSnapshot) -> None:

@@ -106,9 +106,10 @@ def _decode_greeting(payload: bytes | memoryview) -> Hello | Welcome:
 
 
 def decode_hello(payload: bytes | memoryview, cluster: str, to: str) -> Hello:
-    """Decodes a Hello. Raises FrameError if its version, cluster, receiver or sender is wrong for this node.
+    """Decodes the Hello message that opens a peer connection.
 
-    The sender does not have to be in this node's configuration, because that may be out of date (thesis 4.1).
+    Raises FrameError if the protocol version, cluster, receiver or sender is wrong. A sender that is missing from this
+    node's member list is accepted, because the list may be out of date (thesis 4.1).
     """
     hello = _decode_greeting(payload)
     if not isinstance(hello, Hello):
@@ -161,7 +162,10 @@ class FrameReader:
         self._bytes_needed = LENGTH_BYTES  # parsing can only make progress once this many bytes are available
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Adds received bytes, and returns the payload of each complete frame. Raises FrameError if it is too long."""
+        """Adds received bytes, and returns the payloads of all complete frames.
+
+        Raises FrameError if a frame exceeds the size limit.
+        """
         stream: bytes | bytearray = data
         if self._partial_frame:
             self._partial_frame += data
