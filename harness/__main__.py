@@ -57,7 +57,8 @@ COMMANDS = {
     "lessons": "Write a page that explains Raft in eight short lessons.",
     "selftest": "Run the tests of Splitbrain itself; needs a clone.",
 }
-# `--help` shows the commands under headings. This maps the first command of each group to the group's heading.
+# `--help` lists the commands in groups. Each key here is the first command of a group, and its value is the group's
+# heading.
 HELP_PANELS = {
     "run": "Test a store",
     "show": "Look at a run",
@@ -157,7 +158,11 @@ class TidyHelpGroup(TyperGroup):
 
 
 def _adjust_options_for_help(params: list[Any]) -> list[Any]:
-    """Puts options without a help panel into the previous option's panel, and tidies their metavars and defaults."""
+    """Tidies the options for `--help`.
+
+    An option without a heading is listed under the previous option's heading. Flags show no value placeholder, and a
+    default such as 5.0 is shown as 5.
+    """
     panel = None
     for param in params:
         if not isinstance(param, TyperOption):

@@ -1,15 +1,15 @@
-"""Defines `Cluster`, the interface through which the run loop sends requests and faults and gets their results.
+"""Defines `Cluster`, the interface through which the harness sends requests to a cluster and injects faults.
 
-One run loop (`harness/driver/loop.py`) drives every cluster through the `Cluster` protocol. The loop neither sleeps nor
-awaits, so it can drive real processes, containers and simulated time alike. The loop never tests which kind of cluster
-it has: the differences are data, in `ClusterTiming` and `ClusterCapabilities`.
+The same run loop (`harness/driver/loop.py`) drives real processes, containers and the simulator. It leaves all waiting
+to the cluster, so it also works with simulated time. `ClusterTiming` and `ClusterCapabilities` describe how the kinds
+of cluster differ, so the loop needs no special cases.
 
-A cluster does not decide what an error means (`harness/driver/worker.py` does), nor which fault comes next
-(`harness/faults/` does). The loop also ends each fault, because only it knows about Ctrl-C and the end of the run.
+A cluster only carries out orders. `harness/driver/worker.py` interprets errors, `harness/faults/` chooses the faults,
+and the run loop decides when each fault ends.
 
-Every client belongs to a home node, and is on that node's side of every partition. A partition therefore cuts off
-clients too, and both of its sides receive requests. A client follows a redirect by the leader's *name* and over its own
-link. It never uses the address in the response.
+Every client is assigned to one node, and stays on that node's side of every partition. Both sides of a partition
+therefore receive requests. When a client is redirected, it uses its own address for the named leader, and ignores the
+address in the response.
 """
 
 from __future__ import annotations
@@ -21,9 +21,8 @@ import msgspec
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.util.units import SECOND
 
-# These HTTP status codes describe the result of a request, even if the store does not speak HTTP.
-# Do not change the numbers. A simulated run is identified by a hash of all that happens in it, including these codes.
-# The run loop never compares status codes. It uses properties such as `OperationAttempt.was_rejected`.
+# These HTTP status codes describe the result of a request, even if the store does not speak HTTP. Do not change the
+# numbers, because they are part of the hash that identifies a simulated run.
 STATUS_NO_RESPONSE = 0
 STATUS_OK = 200
 STATUS_REDIRECT = 307
@@ -57,7 +56,8 @@ class OperationRequest(msgspec.Struct, frozen=True):
     # Normally, if a node refuses a request or is unreachable, the client tries another node. If `stop_at_refusal` is
     # set, it gives up instead. Tests of adapters use this to be sure that an update was not applied by such a retry.
     stop_at_refusal: bool = False
-    # A workload with invariants passes a dict of arguments as values, and records results without conversion.
+    # True for workloads with user-defined invariants. `value` is then a dict of keyword arguments for the adapter, and
+    # the result is recorded as the adapter returned it, in JSON form.
     passes_values: bool = False
     is_declared_read: bool = False  # This marks a read of a user-defined workload, whose `f` may have any name.
 
@@ -109,11 +109,9 @@ class OperationAttempt(msgspec.Struct, frozen=True):
 
     @property
     def adapter_error(self) -> str | None:
-        """Returns the exception that a bug in the adapter's code caused, with its file and line, or None.
-
-        It is stored in `body` and has no field of its own. That is because a simulated run is identified by a hash that
-        covers all fields of its attempts, so a new field would change the hash of every known run.
-        """
+        """Returns the exception and its location if a bug in the adapter made this attempt fail, or else None."""
+        # The error is stored in `body` instead of in a new field. A simulated run is identified by a hash that includes
+        # all fields of this class, so a new field would change the hash of every run.
         if self.has_response or not isinstance(self.body, dict):
             return None
         return self.body.get("adapter_error")
@@ -132,21 +130,23 @@ class Completion(msgspec.Struct, frozen=True):
 class Trigger(msgspec.Struct, frozen=True):
     """Says when to start or end a fault, relative to an event: "3 ms after the second leader is elected".
 
-    `on` names the event to wait for. It is one of three things: a kind of event that nodes report, such as
-    `leader-elected`; the start or success of a client operation (`op-invoked`, `op-ok`); or the start or end of a fault
-    (`<fault id>:installed`, `<fault id>:healed`). In a trigger that ends a fault, plain `installed` means the start of
-    that same fault.
+    `on` names the event to wait for, which is one of these:
 
-    Events are counted from the start of the run. A trigger that ends a fault needs the fault to be active. So if the
-    nth event comes too early, it fires at the next such event during the fault. `harness/faults/triggers.py` evaluates
-    triggers.
+    - An event that nodes report, such as `leader-elected`.
+    - The start or success of a client operation: `op-invoked` or `op-ok`.
+    - The start or end of a fault: `<fault id>:installed` or `<fault id>:healed`. A trigger that ends a fault can use
+      plain `installed` for the start of the same fault.
+
+    `harness/faults/triggers.py` evaluates triggers.
     """
 
     on: str
+    # Events are counted from the start of the run. A fault cannot end before it has started. So if the event that
+    # should end a fault comes too early, the trigger waits for the next such event during the fault.
     nth: int = 1  # For example, with `nth=2` the trigger fires the second time that the event occurs.
     after: int = 0  # `after` is the delay after the event, in nanoseconds.
-    # The trigger stops waiting for its event `within` nanoseconds after the start of the run. With 0, it waits until
-    # the end of the period in which faults are injected.
+    # The deadline for the event, in nanoseconds since the start of the run. With 0, the trigger waits for as long as
+    # the run injects faults.
     within: int = 0
     node: str = ""  # Only this node's events are counted; "" counts the events of all nodes.
 
@@ -209,7 +209,7 @@ class FaultProgress(msgspec.Struct, frozen=True):
 
     fault: str  # `fault` is the id of the fault.
     phase: FaultPhase
-    at: int  # The time is in nanoseconds by the cluster's clock. In the run log, it counts from the start of the run.
+    at: int  # Nanoseconds by the cluster's clock. The run log stores the time since the run started.
     resolved: dict[str, Any] = {}  # `resolved` holds the actual nodes and links behind targets such as "leader".
     evidence: dict[str, Any] = {}  # The evidence consists of measurements and reasons, which the report shows.
 
@@ -247,8 +247,8 @@ class ClusterError(Exception):
 class ClusterTiming(msgspec.Struct, frozen=True):
     """Tells the run loop how to adapt the load and the fault schedule to the speed of a cluster."""
 
-    # If set, each fault waits until the cluster has recovered from the previous fault.
-    # Also, a fault that cuts off the leader is then kept active until the other nodes have elected a new one.
+    # If set, each fault waits until the cluster has recovered from the previous fault. A fault that isolates the leader
+    # also lasts until the other nodes have elected a new leader.
     paces_faults: bool
     # A fault that kills the leader is delayed while there is no leader.
     waits_for_leader_to_kill: bool
@@ -293,8 +293,8 @@ VIRTUAL_TIME = ClusterTiming(
 class ClusterCapabilities(msgspec.Struct, frozen=True):
     """Describes what a kind of cluster can guarantee and observe.
 
-    A scenario is generated before its cluster is opened, and a run is analyzed after the cluster has been closed. The
-    capabilities are therefore looked up by the name of the cluster, with `cluster_capabilities`.
+    The harness also needs this information while no cluster is running: to plan a run, and to analyze it afterwards. So
+    `cluster_capabilities` looks it up by the name of the kind of cluster, and not on a `Cluster` object.
     """
 
     # The same scenario always gives the same run, on every machine.
@@ -305,8 +305,8 @@ class ClusterCapabilities(msgspec.Struct, frozen=True):
     host_can_kill_nodes: bool = True
     # If set, clients call the user's adapter. A missing response can then be the adapter's bug, not the store's.
     runs_adapter_code: bool = True
-    # A node may rightly refuse to start after a fault has corrupted its data on disk. If this is set, the cluster can
-    # tell that case from other failures to start.
+    # If set, the cluster can tell when a node refuses to start because a fault has corrupted its data on disk. Such a
+    # refusal is correct behaviour, unlike other failures to start.
     reports_corrupted_nodes: bool = False
     # If set, a fault can crash a node at a chosen file system call, such as an fsync.
     has_crash_points: bool = True

@@ -13,7 +13,7 @@ class Outcome(StrEnum):
 
 
 class Check(StrEnum):
-    """Names the check that a finding (one reason for a run's outcome) comes from. These values are stored in files."""
+    """The check that produced a finding. A finding is one reason for a run's outcome. The values are saved in files."""
 
     HISTORY = "history"  # A workload's history breaks the consistency model of the store.
     INVARIANT = "invariant"  # A node broke an invariant of Raft.
@@ -22,7 +22,8 @@ class Check(StrEnum):
     LOG = "log"  # A node logged a panic, a sanitizer report or a similar error.
     REPLICAS = "replicas"  # The nodes' copies of the data stayed different after all faults had healed.
     LIVENESS = "liveness"  # The healed cluster did not elect a leader, commit, converge or serve reads in time.
-    UNRESPONSIVE_NODE = "silent"  # A node does not serve, but the run cannot prove that the store is at fault.
+    # A node does not serve requests, but the run cannot prove that this is a bug in the store.
+    UNRESPONSIVE_NODE = "silent"
     PASS_CRITERION = "requirement"  # noqa: S105 - this names an unmet pass criterion, and is not a password
     UNDECIDED = "undecided"  # The checker ran out of budget or was interrupted.
     # Some of the events that a node reported may have been lost, so Raft's invariants were not fully checked for it.
@@ -31,9 +32,9 @@ class Check(StrEnum):
     HEAL = "heal"  # A fault could not be healed.
     INTERRUPTED = "interrupted"  # The user interrupted the run.
     STOPPED = "stopped"  # The run stopped at its first violation, as `--stop-at-violation` requests.
-    ENDED = "ended"  # The run ended early, but not through Ctrl-C or `--stop-at-violation`.
-    # The violation was to be expected: it follows a fault that even a correct store need not survive, such as an fsync
-    # that reports success without syncing.
+    ENDED = "ended"  # The run log does not show that the run completed, although nobody asked the run to stop.
+    # The violation was expected, because it followed a fault that even a correct store cannot always survive. An
+    # example is an fsync that reports success without syncing.
     CONTROL = "control"
     GUARANTEE_HELD = "kept"  # The run passed, and no check found a problem.
     # This finding is a plain message that comes from no check, such as the reason why a run could not start.

@@ -1,7 +1,7 @@
 """Creates, writes, prunes and finds the folders of runs, and maintains the `latest` links to them.
 
-A run is written in phases: started, ran, checked and reported. Each file is either replaced atomically or appended
-line by line, so that a crash in a later phase loses nothing of an earlier one.
+Each file is either replaced atomically or appended to line by line. So a crash while a run is being checked or reported
+does not lose the results written so far.
 """
 
 from __future__ import annotations
@@ -87,10 +87,11 @@ class RunFolder:
             shutil.rmtree(data_dir, ignore_errors=True)
 
     def prune_node_files(self, failure_time: Callable[[], float]) -> int:
-        """Shrinks the nodes' files to `MAX_NODE_FILES_BYTES`, and returns the number of bytes removed.
+        """Shrinks the nodes' files to a total of `MAX_NODE_FILES_BYTES`, and returns the number of bytes removed.
 
-        Event files are always kept. Logs have priority over data files, and small files over large ones.
-        `failure_time` returns the Unix time of the failure. It is slow, so it is called only if pruning is needed.
+        Event files are always kept. Logs are kept in preference to data files, and small files in preference to large
+        files. `failure_time` returns the Unix time of the failure. It is slow, so it is called only if files must
+        shrink.
         """
         nodes_dir = self.path / "nodes"
         paths = [
@@ -132,7 +133,7 @@ def _is_text_log(path: Path) -> bool:
 
 
 def _shorten_log(log: Path, failed_at: float) -> int:
-    """Cuts a log file down to three parts: its start, the time of the failure, and its end. Returns the new size."""
+    """Shortens a log to its first lines, the lines around the failure, and its last lines. Returns the new size."""
     section_bytes = MAX_LOG_BYTES // 3
     with log.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as text:
         shortened, copied_until = b"", 0

@@ -1,10 +1,10 @@
-"""Creates the virtual environments of a clone on first use, with exactly the locked requirements in them.
+"""Creates this checkout's virtual environments on first use, and installs exactly the locked requirements.
 
-`./splitbrain` calls `prepare_virtualenv` when an environment's stamp file is missing or outdated. It does so with any
-Python 3.11 or newer, so this module may import only the standard library.
+`./splitbrain` calls `prepare_virtualenv` when an environment is missing or outdated. No packages may be installed yet
+at that point, so this module may import only the standard library of Python 3.11.
 
-pip first installs uv from a separate lock file, because uv installs in one second what takes pip forty. The stamp file
-is written last, so an environment whose setup was interrupted is never used, and is created again.
+pip installs uv, and uv installs everything else, because uv is about forty times faster. The last step writes a stamp
+file that marks the environment as complete. If the setup is interrupted, the stamp is missing and the setup runs again.
 """
 
 from __future__ import annotations
@@ -49,8 +49,8 @@ UV_VARIABLE_BY_PIP_SETTING = {
 }
 # uv expects a comma-separated list in these environment variables, and a space-separated list in all others.
 COMMA_SEPARATED_UV_VARIABLES = {"UV_FIND_LINKS"}
-# Every run imports these modules, so the setup compiles them to bytecode in advance. Each of the two strings is
-# imported by its own process, in parallel.
+# Every run imports these modules, so the setup compiles them to bytecode in advance. They form two groups, which two
+# processes compile in parallel.
 PRECOMPILED_IMPORTS = (
     "pandas, pyarrow.parquet",
     "altair, splitbrain.harness.__main__, splitbrain.harness.commands.run",
@@ -68,7 +68,7 @@ class SetupError(Exception):
 class Installer(NamedTuple):
     """The command and the environment variables for running pip or uv."""
 
-    command: tuple[str, ...]  # The command line starts with these arguments, and continues with "install".
+    command: tuple[str, ...]  # The part of the command line that comes before "install".
     is_uv: bool
     environment: dict[str, str]
 

@@ -109,8 +109,8 @@ class Recorder:
             self.add(**common_fields, type="fail", value=value, error=str(error))
             raise
         except BaseException as error:
-            # The operation may still take effect later, so it never counts as finished. A client may have only one open
-            # operation, so this thread gets a new client name for its next one, as a crashed process does in Jepsen.
+            # The operation may still take effect later, so it stays open in the history. A client may have only one
+            # open operation. So this thread continues under a new client name, like a crashed process in Jepsen.
             self._thread_state.process = None
             self.add(**common_fields, type="info", value=value, error=type(error).__name__)
             raise
@@ -251,11 +251,11 @@ class ClusterUnderTest:
     def _restore_original_value(self, value: Any) -> Any:
         """Converts a value that was read back to the type that the test wrote, for example "5" back to 5.
 
-        Values pass through adapters as text, so 5 and "5" cannot be told apart. The type that the test used first wins.
-        Otherwise, the checker would see a read of a value that was never written.
+        Adapters store values as text. Without this conversion, a test could write 5 and read "5", and the checker would
+        report a value that nobody wrote. If a test uses both 5 and "5", both become whichever it used first.
         """
         if self._workload.invariants is not None:
-            return value  # Such a workload passes values, not text.
+            return value  # Workloads with user-defined invariants do not convert their values to text.
         if isinstance(value, list | tuple):
             return [self._restore_original_element(element) for element in value]
         if value is None or isinstance(value, dict):
@@ -276,8 +276,8 @@ class ClusterUnderTest:
 
         The block starts once the fault has taken effect, and ends once the cluster has recovered.
 
-        Just before the fault is healed, every key that the test has used is read at every node. Those reads catch wrong
-        responses that the test would miss, for example from an isolated old leader that it no longer contacts.
+        Just before the fault is healed, every key that the test has used is read at every node. This catches wrong
+        responses from nodes that the test does not contact itself, such as an isolated old leader.
         """
         fault = self._build_fault(name)
         self._cluster.inject(fault)
@@ -290,8 +290,8 @@ class ClusterUnderTest:
             self._cluster.heal(fault.id)
             self._active_faults.discard(fault.id)
             self._await_fault_phase(fault.id, FaultPhase.HEAL_CONFIRMED, f"the cluster did not recover from {fault.id}")
-        # Tests can stop a node at a chosen file system call, which requires recording those calls. A fault that crashed
-        # a node or cut its power may have stopped the recording, so start it again.
+        # Restart the recording of the nodes' file system calls, because a crash or power cut may have stopped it. Tests
+        # need the recording to stop a node at a chosen call.
         self.record_crash_points()
 
     def _build_fault(self, name: str) -> Fault:
@@ -360,16 +360,16 @@ class ClusterUnderTest:
             raise ClusterError(f"no leader was elected within {seconds:g} s of the start")
 
     def _await_recovery(self, node: str) -> None:
-        """Waits until a read succeeds at a node that was just started.
+        """Waits until a read succeeds at a node that was just started. The read is recorded in the history.
 
-        Does not wait if reads may rightly fail: while a fault is active, or while any node is down or has been stopped
-        at a file system call. The read is recorded in the history. It uses a key that no test writes, unless the
-        workload has one fixed key.
+        Returns at once if even a correct store might be unable to serve the read. That is the case while a fault is
+        active, or while any node is down or paused at a file system call.
         """
         __tracebackhide__ = True
         if self._active_faults or not all(observed.is_undisturbed for observed in self._observed_nodes.values()):
             return
         workload = self._workload
+        # Read a key that no test writes. If the workload supports only one key, read that key instead.
         final_ops = workload.final_ops([(workload.key or RECOVERY_PROBE_KEY, workload.value(1))])
         probe = next((op for op in final_ops if workload.is_read(op.f, op.value)), None)
         if probe is None:

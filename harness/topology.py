@@ -46,7 +46,7 @@ class RoleLayout(msgspec.Struct, frozen=True):
 
 
 class Topology(msgspec.Struct, frozen=True):
-    """All roles of a cluster, in the order in which the adapter declares them."""
+    """Lists the nodes of a cluster by role, such as `db` or `cache`. The roles are in the adapter's order."""
 
     roles: tuple[RoleLayout, ...]
 

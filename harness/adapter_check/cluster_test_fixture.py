@@ -25,8 +25,8 @@ OPERATION_TIMEOUT_SECONDS = 5.0
 PROBE_TIMEOUT_SECONDS = 1.0
 REPLICATION_TIMEOUT_SECONDS = 5.0  # A healthy store replicates an update to all nodes well within this time.
 POLL_INTERVAL_SECONDS = 0.05
-# To count packets, the checks reuse the network's rule "drop everything after N packets", because that rule keeps a
-# packet count. This N is so large that nothing is dropped.
+# The checks count packets with the network rule "drop everything after N packets", because that rule has a counter.
+# This value of N is so large that no packet is dropped.
 ALLOW_ALL_PACKETS = 10_000
 # Generated test values start here. The checks also write fixed values such as 1 and 2, and must be able to tell the two
 # kinds apart.
@@ -98,19 +98,21 @@ class CheckFixture:
         self.cluster = cluster
         self.capabilities = cluster.adapter.capabilities
         self.topology = cluster.topology
-        self.nodes = cluster.topology.client_nodes  # Only the nodes that serve clients have clients of their own.
-        # One client process runs for each node. The checks give the clients of two nodes a special role:
-        # - The clients of the node `home` are under test. They send most operations, and the checks drop their
+        self.nodes = cluster.topology.client_nodes  # Nodes that serve no clients are left out.
+        # Each node has its own group of clients. Two of these groups have a special role:
+        #
+        # - The clients of the node `home` are being tested. They send most operations, and the checks drop their
         #   responses.
-        # - The clients of the node `witness` lose no packets, so they can read what really happened in the store.
+        # - The clients of the node `witness` lose no packets. They read what really happened in the store.
+        #
         # In a cluster of one node, `home` and `witness` are the same node.
         self.home = self.nodes[0]
         self.has_witness = len(self.nodes) > 1
         self.witness = self.nodes[1] if self.has_witness else self.home
         self._cancelled = cancelled
         self._counter = itertools.count(1)
-        # A transaction's read step does not say whether it reads a list or a register. To tell, the fixture remembers
-        # which keys transactions have used as lists.
+        # The keys that transactions have used as lists. They must be remembered, because a transaction's read step does
+        # not say whether it reads a list or a register.
         self._list_keys: set[str] = set()
         worker_count = CLIENTS_PER_NODE * len(self.nodes)
         self._idle_workers = {
@@ -135,10 +137,10 @@ class CheckFixture:
 
     @cached_property
     def supported_transaction_updates(self) -> frozenset[str]:
-        """Which update steps the adapter's transactions support: "append", "w" (write) or both.
+        """Returns the kinds of update that the adapter supports in transactions: "append", "w" (write) or both.
 
-        Finds out by running a transaction of each kind. The set is empty if the adapter has no transactions. Raises
-        `NoResponseError` if it has transactions, but both kinds fail.
+        To find out, this runs one transaction of each kind, and raises `NoResponseError` if both fail. The result is
+        empty if the adapter has no `transact` method.
         """
         if not self.has_methods("transact"):
             return frozenset()
@@ -201,14 +203,13 @@ class CheckFixture:
         return op_id
 
     def start_without_redirects(self, f: str, key: str, value: Any, *, home: str, seconds: float) -> str:
-        """Starts an update that is not retried at another node if the adapter raises `NotDone` ("had no effect").
+        """Starts an update that is tried at only one node, even if that node refuses it.
 
-        This lets a check test whether `NotDone` was true. If the update takes effect anyway, no retry can be the cause,
-        so the adapter was wrong.
-
-        In a sharded store, a node may refuse keys that it does not own. So the update goes directly to the node to
-        which an earlier read of its key was redirected.
+        The checks use this to catch an adapter that wrongly reports "had no effect" (`NotDone`). With retries, they
+        could not tell whether the refused attempt or a later attempt had changed the store.
         """
+        # In a sharded store, a node may refuse keys that it does not own. So if an earlier read of this key was
+        # redirected to another node, send the update straight to that node.
         serving_node = self._serving_node_by_key.get(key)
         return self.start_operation(
             f, key, value, home=home, seconds=seconds, preferred_node=serving_node, stop_at_refusal=True

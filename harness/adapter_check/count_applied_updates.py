@@ -1,10 +1,10 @@
-"""Defines a test update (a probe) for each kind of update, and a way to count how often it took effect.
+"""Defines a test update for each kind of update, and counts how often a test update took effect.
 
-For example, the probe for `append` appends a unique number, and a second client counts that number in the list. The
-checks with faults compare this count with the outcome that the adapter reported.
+For example, the test update for `append` appends a unique number, and a second client counts that number in the list.
+The adapter check compares this count with the outcome that the adapter reported.
 
-A new operation needs an entry in `list_test_updates`, and one in `operation_result_checks.py`. Each probe gets a new
-key, but the adapter of a store that has only one set or one counter may ignore keys.
+To support a new operation, add it to `list_test_updates` and to `operation_result_checks.py`. Do not assume that a new
+key starts out empty: a store with only one set or one counter may ignore keys.
 """
 
 from __future__ import annotations
@@ -77,8 +77,8 @@ class PreparedUpdate(msgspec.Struct, frozen=True):
 def list_test_updates(marker: int) -> Iterator[UpdateProbe]:
     """Yields one test update for each kind of update: write, compare-and-set, append, and so on.
 
-    The updates write the number `marker`, so a reader that finds this number knows that an update took effect. A
-    `marker` of 0 is for callers that only need some update to send: the counter increment then adds 0.
+    The updates write the number `marker`. A reader that finds this number knows that the update took effect. Pass 0 if
+    the effect does not matter. The counter increment then adds 0.
     """
 
     def count_markers(result: Any) -> int:
@@ -120,9 +120,9 @@ def list_test_updates(marker: int) -> Iterator[UpdateProbe]:
         yield UpdateProbe(
             release, holder, acquire, lambda is_held: not is_held, ((acquire, holder),), reader_value=rival
         )
-    # A lock with a fencing token can be released only by the client that acquired it. That has two consequences. First,
-    # this test update has no `undo`, because a different client would have to run it. Second, there is no test update
-    # for releasing such a lock, because its setup (the acquisition) would also run on a different client.
+    # Only the client that acquired a lock with a fencing token can release it. But the check runs the setup and the
+    # undo of an update on a second client. So acquiring such a lock cannot be undone, and releasing it cannot be tested
+    # here.
     yield UpdateProbe("acquire-fenced", None, "acquire-fenced", int)
 
 
@@ -152,10 +152,10 @@ def warm_up_connections(fixture: CheckFixture, client_count: int, home: str) -> 
 def set_up_keys_for_test_updates(
     fixture: CheckFixture, collector: FindingCollector, names: Collection[str] = ()
 ) -> list[PreparedUpdate]:
-    """Prepares a new key for each test update, so that the update can succeed. For example, a dequeue needs an element.
+    """Sets up a new key for each test update, so that the update can succeed. For example, a dequeue needs an element.
 
-    If `names` is given, only those updates are prepared. Skips updates whose adapter methods are missing or already
-    known to be wrong. Raises `NoResponseError` if a setup operation fails.
+    If `names` is given, only the updates with those names are set up. An update is skipped if it needs an adapter
+    method that is missing or has already failed a check. Raises `NoResponseError` if a setup operation fails.
     """
     updates = [
         PreparedUpdate(probe, fixture.new_key())

@@ -1,17 +1,15 @@
 """Checks what an adapter reports when the store's response to an operation is lost.
 
-The adapter must report "outcome unknown", and must not silently send the update again. Otherwise, the history is wrong,
+The adapter must report "outcome unknown", and must not silently send the update again. Otherwise the history is wrong,
 and the checker may blame a correct store.
 
-The check drops the responses to the clients of one node. The clients of a second node, called the witness, lose no
-packets, and read whether each update took effect. Writing the same value twice looks like writing it once, so the
-witness also undoes the update, for example by writing the old value back. If the new value then reappears, the update
-was sent again.
+The check works as follows:
 
-If the adapter sets `client_is_tested`, its library's retries are part of the system. Their effects are then noted, and
-the run decides whether they are violations.
+1. A client writes a new value, and the network drops the store's response.
+2. A second client, called the witness, reads the new value and writes the old value back.
+3. If the new value appears again, the write was sent twice.
 
-A cluster of one node has no witness. The effects are then only read afterwards, and a repeated write goes unnoticed.
+The witness belongs to a second node. So in a cluster of one node, a repeated write goes unnoticed.
 """
 
 from __future__ import annotations
@@ -31,18 +29,19 @@ from splitbrain.harness.adapter_check.findings import FindingCollector
 from splitbrain.harness.adapter_check.register_and_list_checks import NO_CACHING_ADVICE
 from splitbrain.harness.adapters.validate_operation_results import format_value
 
-# These are the timeouts for the clients whose responses are dropped. While those clients wait, a second client must see
-# their updates and undo them. If it is too slow for that, the test is repeated with the next, longer timeout.
+# The timeouts for the clients whose responses are dropped. Before such a client times out, a second client must
+# overwrite its update, so that a retry would be visible. If the second client is too slow, the test is repeated with
+# the next timeout in this list.
 LOST_RESPONSE_TIMEOUTS_SECONDS = (1.0, 2.0, 4.0)
 # The check waits this long to see whether the adapter or its client library silently retries an update.
 HIDDEN_RETRY_WAIT_SECONDS = 1.0
-# To rule out retries of an update, the check cuts the client off from the cluster. It keeps the client cut off for this
-# long, so that the client library has given up retrying before the network returns.
+# When the check blocks a client's retries, it disconnects the client for this long. By then, the client library should
+# have given up retrying.
 RETRY_EXHAUSTION_SECONDS = 3.0
 RETRANSMISSION_SECONDS = 2.0  # TCP delivers a blocked request within this time after the partition has healed.
 ISOLATED_TIMEOUT_SECONDS = 0.7
-# A second node's clients normally watch for each update to take effect. A cluster of one node has no such clients, so
-# the check simply waits this long.
+# How long to wait for updates to take effect in a cluster of one node. Larger clusters need no fixed wait, because a
+# client of a second node can poll for the effects.
 UNWITNESSED_WAIT_SECONDS = 0.5
 CLIENT_RECOVERY_SECONDS = 10.0
 LATE_ARRIVAL_POLL_SECONDS = 0.2
@@ -60,7 +59,7 @@ USE_NODE_HOST_ADVICE = (
 
 
 class UpdateBatch(NamedTuple):
-    """Updates that the check sends at the same time, and how many responses may arrive before the rest is dropped."""
+    """A group of updates that are sent at the same time, and whose responses the network then drops."""
 
     probe_names: Collection[str]
     """The probes in this batch. An empty collection stands for all probes."""
@@ -79,10 +78,10 @@ class LostResponseRun(NamedTuple):
     """Whether the witness undid those updates while their clients were still waiting."""
 
     def effect_count_without_retry(self, update: PreparedUpdate) -> int:
-        """Returns how often a read should show the update's effect at the end of the test, if nothing was retried.
+        """Returns the number of times that a final read should find the update applied, if it was not retried.
 
-        Normally the answer is 1. But the check undoes an update where it can, for example by writing the old value
-        back, and then the answer is 0. A higher count means that the update was executed again.
+        The result is normally 1. It is 0 if the test has undone the update, for example by writing the old value back.
+        If the read finds a higher count, the update was executed again.
         """
         return 0 if update in self.witnessed and update.probe.undo else 1
 
@@ -90,10 +89,10 @@ class LostResponseRun(NamedTuple):
 def check_lost_responses(fixture: CheckFixture, collector: FindingCollector, *, reset_connections: bool) -> None:
     """Checks what the adapter reports when an update takes effect but the network drops its response.
 
-    With `reset_connections`, the client then gets a TCP reset. Otherwise, the client times out.
+    If `reset_connections` is true, the client then gets a TCP reset. Otherwise, the client times out.
 
-    Some operations need several round trips, such as a read and then a write. They have no effect if their first
-    response is dropped. The check repeats these operations, and drops only their last response.
+    Some operations need several round trips, such as a read followed by a write. Dropping the first response would stop
+    them before they take effect. So they are tested again, and only their last response is dropped.
     """
     all_updates = UpdateBatch((), allowed_responses=0)
     unwitnessed_names = _check_batches(fixture, collector, [all_updates], reset_connections=reset_connections)
@@ -116,10 +115,10 @@ def _check_batches(
 ) -> set[str]:
     """Sends batches of updates, drops their responses, and checks the outcomes that the adapter reports.
 
-    While the senders wait for their responses, a second client reads whether each update took effect, and undoes it. If
-    the senders time out before that is done, the batch is repeated with a longer timeout.
+    Returns the names of the updates that were never seen to take effect.
 
-    Returns the names of the updates that the second client never saw take effect.
+    To detect retries, a second client undoes each update while the sender is still waiting. A retry would then make the
+    update reappear. If the sender times out too soon for this, the batch is repeated with a longer timeout.
     """
     unwitnessed_names: set[str] = set()
     for timeout_seconds in LOST_RESPONSE_TIMEOUTS_SECONDS:
@@ -151,8 +150,8 @@ def _evaluate_run(
 ) -> bool:
     """Compares what the adapter reported for each update with what happened in the store, and records mismatches.
 
-    Returns False if the test must be repeated. A second client has to undo each update before its sender times out,
-    because a retry is noticed only when an undone effect reappears. False means that this client was too slow.
+    Returns False if the test must be repeated because it could have missed a retry. That happens if an update was not
+    undone before its sender timed out. Writing a value twice then looks the same as writing it once.
     """
     was_witness_in_time = run.was_undone_in_time
     repeated_names = []
@@ -161,15 +160,14 @@ def _evaluate_run(
     ):
         was_witnessed = update in run.witnessed
         can_be_undone = update.probe.undo is not None
-        # Decide whether the store executed the update. It did if the effect is visible now. It also did if the check
-        # saw the effect and then undid it on purpose, for example by writing the old value back. An effect that
-        # vanished by itself does not count: a queue may put a delivered element back if the client never acknowledges
-        # it.
+        # The store executed the update if its effect is visible now, or if the check saw the effect and undid it. An
+        # effect that disappeared by itself does not count. For example, a queue may put an element back if the client
+        # never acknowledges receiving it.
         took_effect = count > 0 or (was_witnessed and can_be_undone)
-        # Although responses were dropped, the adapter may correctly report a success in two cases:
-        # 1. The first request had no effect, and the adapter's library retried it after the connection was reset.
-        # 2. The check let some responses through, and one of them confirmed the update.
-        # A library under test may also retry a request that had an effect, if the store recognizes the retry.
+        # Although responses were dropped, the adapter may correctly report a success in three cases:
+        # 1. The connection was reset, the first request had no effect, and the client library retried it.
+        # 2. The connection was reset, and the library may retry any request because it is itself under test.
+        # 3. The check let some responses through, and one of them confirmed the update.
         may_have_retried = not was_witnessed or fixture.capabilities.client_is_tested
         may_have_got_response = (reset_connections and may_have_retried) or batch.allowed_responses > 0
         if took_effect and result.is_not_done:
@@ -187,6 +185,8 @@ def _evaluate_run(
         if took_effect and can_be_undone and not was_witnessed:
             was_witness_in_time = False
     if fixture.capabilities.client_is_tested:
+        # The client library is part of the system under test, so its retries are not a bug in the adapter. Only note
+        # them here. The test run will report any violations that they cause.
         collector.notes += [
             f"{name} takes effect twice if its response is lost. The client is under test, so runs report the"
             " consequences as violations"
@@ -198,7 +198,10 @@ def _evaluate_run(
 
 
 def _blame_tested_library(fixture: CheckFixture) -> str | None:
-    """Returns how a library under test could cause a false "nothing happened", or None if no library is under test."""
+    """Returns a message that blames the client library for wrongly reporting that an update had no effect.
+
+    Returns None unless the client library is part of the system under test.
+    """
     if fixture.capabilities.client_is_tested:
         return "the client library reports only the failure of its last retry"
     return None
@@ -213,10 +216,10 @@ def _send_and_drop_responses(
     reset_connections: bool,
     block_retries: bool = False,
 ) -> LostResponseRun:
-    """Sends a batch of updates, drops the store's responses, and returns the adapter's results and the effects seen.
+    """Sends a batch of updates and drops the store's responses. Returns what the adapter reported and what took effect.
 
-    With `block_retries`, the clients are cut off from the cluster once their updates have taken effect. If the adapter
-    then retries an update, the retry cannot reach the store.
+    If `block_retries` is true, the clients are disconnected from the cluster once their updates have taken effect. A
+    retry by the adapter then cannot reach the store.
     """
     updates = set_up_keys_for_test_updates(fixture, collector, batch.probe_names)
     warm_up_connections(fixture, len(updates), fixture.home)
@@ -241,10 +244,10 @@ def _send_and_drop_responses(
 def _witness_and_undo_updates(
     fixture: CheckFixture, updates: Sequence[PreparedUpdate], deadline: float
 ) -> tuple[list[PreparedUpdate], bool]:
-    """Waits for each update to take effect, as read by a second client, and undoes it at once if it can be undone.
+    """Uses a second client to wait until each update has taken effect, and then undoes the update where possible.
 
-    Undoing makes a retry visible. For example, the update writes 100, and this function writes 1 over it. If the key
-    later holds 100 again, the update was executed twice.
+    Undoing makes a retry visible. For example, the update writes 100, and this function overwrites it with 1. If the
+    key later holds 100 again, the update was executed twice.
 
     Returns the updates that took effect, and whether all of them were undone before the deadline.
     """
@@ -268,11 +271,11 @@ def _witness_and_undo_updates(
 
 
 def _report_repeated_updates(fixture: CheckFixture, collector: FindingCollector, batch: UpdateBatch) -> None:
-    """Reports updates that took effect twice, which usually means that the adapter retries them.
+    """Reports updates that took effect twice, and finds out whether the store could be at fault.
 
-    The other possible cause is that the store applies a single request twice. To tell the two apart, the updates are
-    sent again while the network blocks all retries. If an update still takes effect twice, the finding names the store
-    as a possible cause.
+    Usually the adapter has retried the update. To confirm that, the test is repeated, and the client is disconnected as
+    soon as its update has taken effect. No retry can reach the store now. If the update still takes effect twice, the
+    report says that the store may be at fault.
     """
     timeout_seconds = LOST_RESPONSE_TIMEOUTS_SECONDS[0]
     run = _send_and_drop_responses(
@@ -344,8 +347,8 @@ def _report_read_after_timeout(
 def check_isolated_clients(fixture: CheckFixture, collector: FindingCollector) -> None:
     """Checks what the adapter reports while its clients are partitioned from all nodes.
 
-    No operation may succeed. And if a request was already written to a socket, the adapter must report "outcome
-    unknown" instead of `NotDone` ("had no effect"), because TCP may deliver the request after the partition heals.
+    No operation may succeed. Once a request has been written to a socket, TCP may still deliver it after the partition
+    heals. So the adapter must report "outcome unknown" for that request, and not "had no effect" (`NotDone`).
     """
     updates = set_up_keys_for_test_updates(fixture, collector)
     pairs = collector.pairs_without_findings(fixture.read_update_pairs)
@@ -377,17 +380,19 @@ def check_isolated_clients(fixture: CheckFixture, collector: FindingCollector) -
     refused = [update for update, result in zip(updates, update_results, strict=True) if result.is_not_done]
     _check_refused_updates_never_arrive(fixture, collector, refused)
     if fixture.has_methods("increase"):
-        # A counter increment that the partition has blocked may still be delivered by TCP, so wait for that. Each check
-        # uses new keys, but some stores keep one counter for all keys. A late increment could then change the total
-        # that the next check reads.
+        # Wait until TCP has delivered any counter increments that the partition blocked. Some stores have only one
+        # counter for all keys, so a late increment could disturb the next check.
         fixture.poll_cluster(RETRANSMISSION_SECONDS)
 
 
 def _report_isolated_read(collector: FindingCollector, read: str, value: Any) -> None:
     """Reports a read that succeeded although its client was partitioned from all nodes.
 
-    The key held 1 before the partition, and another client may have written 2 during it. So a result of 2 means that
-    the adapter bypassed the partition, and 1 means that it cached the value. Anything else means that it hid an error.
+    The value that was read shows which mistake the adapter made:
+
+    - 1 was written before the partition, so the adapter has cached it.
+    - 2 was written during the partition, so the adapter has bypassed the partition.
+    - Any other value was never written, so the adapter has hidden an error.
     """
     problem = f"returns {format_value(value)} although its client was cut off from every node"
     # The value 2 was written only after the partition began. A client that reads 2 must have bypassed the partition.
