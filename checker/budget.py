@@ -21,10 +21,9 @@ import msgspec
 _Number = TypeVar("_Number", int, float)
 _Item = TypeVar("_Item")
 
-# A search must read the clock to notice its deadline, but a reading costs about a third of a microsecond.
-# So the clock is read only once per several search steps, and that number of steps is called the stride.
-# No fixed stride fits, since a step takes from a tenth of a microsecond to seconds (in a user-defined model).
-# The stride therefore grows or shrinks, to keep the time between two readings within the limits below.
+# A search must read the clock to notice its deadline, but reading it after every step would be too slow. So the clock
+# is read once every N steps, and N is called the stride. A step can take from a tenth of a microsecond to seconds, so
+# the stride adapts to keep the time between readings within the limits below.
 _INITIAL_STRIDE = 16
 _MAX_STRIDE = 1024
 _MIN_CHECK_INTERVAL_SECONDS = 0.005
@@ -39,10 +38,10 @@ _STATM = Path("/proc/self/statm")
 
 
 class BudgetClock:
-    """A monotonic clock that can be paused, so that the time numba spends compiling does not count against budgets.
+    """A monotonic clock that can be paused, so that numba's compile time does not count against a time limit.
 
-    Compilation happens once per machine, is announced, and has nothing to do with the history. If it counted, the same
-    budget could be too small for the first check and sufficient for the next. Calls to `pause` and `resume` can nest.
+    Compilation happens only once per machine. If it counted, a check could time out on its first run and succeed on the
+    second. Calls to `pause` and `resume` can nest.
     """
 
     def __init__(self) -> None:
@@ -174,7 +173,7 @@ class BudgetMeter:
             self._next_check_step = self.steps + self._stride
 
     def iter_with_budget(self, items: Iterable[_Item]) -> Iterator[_Item]:
-        """Yields the items and periodically checks time and memory. This is for long loops that count no steps."""
+        """Yields the items, and periodically raises `OutOfBudgetError` if the time or memory limit is exceeded."""
         stride = next_check = 1
         for index, item in enumerate(items):
             if index >= next_check:
@@ -273,9 +272,10 @@ class KernelPacer:
         self._last_return_time = meter.elapsed_seconds()
 
     def spend(self, steps: int, held_bytes: int) -> None:
-        """Charges the budget for a call of compiled code that has just returned, and chooses the length of the next.
+        """Records the `steps` that a compiled search function has just run, and adjusts the limit for its next call.
 
-        `self.steps` shrinks if the call took too long, and doubles if it was quick. Raises `OutOfBudgetError`.
+        The limit, `self.steps`, shrinks if the call took too long, and doubles if the call was quick. Raises
+        `OutOfBudgetError` if the search has used up its time, steps or memory.
         """
         now = self._meter.elapsed_seconds()
         duration = now - self._last_return_time

@@ -1,8 +1,9 @@
-"""Implements `check`, which splits a history by object, divides the budget among the objects and merges the verdicts.
+"""Implements `check`, which splits a history by key, checks each key, and merges the verdicts.
 
-The fast algorithms run on all objects first, and the undecided objects then share the remaining budget. This way a hard
-object never hides a violation on another one. `choose_linearizability_algorithm.py` decides a single object, and
-`explain/explanation.py` explains a violation.
+Fast algorithms run on all keys first. The keys that are still undecided then share the remaining time. This way, a key
+that is slow to check cannot hide an obvious violation on another key.
+
+`choose_linearizability_algorithm.py` checks a single key, and `explain/explanation.py` explains a violation.
 """
 
 from __future__ import annotations
@@ -167,16 +168,18 @@ class _InterpretationSearch:
         self._meter = meter
         self._workers = workers
         self._progress = progress
-        # Caches the verdicts of `_check_relaxed_interpretation`, by the id() of the interpretation that it checked.
+        # Caches the verdicts on copies of the history from which the ambiguous data was removed. The key is the id() of
+        # the `Interpretation` that holds the copy.
         self._relaxed_attempts: dict[int, _InterpretationVerdict] = {}
 
     def find_best_attempt(self, interpretations: Sequence[Interpretation]) -> _InterpretationVerdict:
-        """Checks the history once for each possible meaning of its results, and returns the best verdict.
+        """Checks an ambiguous history under each possible interpretation, and returns the most favorable verdict.
 
-        A valid verdict is best, then an undecided one, then the most plausible invalid one.
+        For example, the result of an add could be the counter's old value or its new value. "Valid" is preferred, then
+        "unknown". If the history is invalid under every interpretation, the most likely one is reported.
 
-        Raises `ModelError` if the history is valid only under an unusual meaning (`is_fallback`). The user must then
-        choose the meaning.
+        Raises `ModelError` if the history is valid only under a lenient interpretation, such as "a cas may fail for any
+        reason". The user must then choose one.
         """
         if len(interpretations) == 1:
             return self._check_interpretation(interpretations[0], self._meter)
@@ -198,15 +201,14 @@ class _InterpretationSearch:
         return self._pick_most_plausible_attempt(attempts)
 
     def _check_until_valid(self, interpretations: Sequence[Interpretation]) -> list[_InterpretationVerdict]:
-        """Checks the history under one possible meaning of its results after another, until one makes it valid.
+        """Tries each interpretation of an ambiguous history in turn, and stops at the first that makes it valid.
 
-        For example, the result of an add may mean the counter's old value or its new value.
-
-        The first round gives each meaning only a small share of the budget, because a wrong meaning usually shows a
-        violation at once. In a second round, the meanings that are still undecided share the rest of the budget.
+        For example, the result of an add may be the counter's old value or its new value. Returns the verdicts so far.
         """
         attempts: dict[int, _InterpretationVerdict] = {}
         undecided = list(range(len(interpretations)))
+        # The first round gives each interpretation only a little time, because a wrong one usually fails at once. In
+        # the second round, the undecided interpretations share the time that is left.
         for is_final_round in (False, True):
             for position, index in enumerate(undecided):
                 shares = len(undecided) - position
@@ -238,9 +240,9 @@ class _InterpretationSearch:
             attempt.explain(self._meter)
         furthest = max(attempts, key=_InterpretationVerdict.violation_position)
         if furthest.interpretation.is_fallback:
-            # The latest violation was found under a lenient, unusual reading of the results (a fallback).
-            # Prefer an interpretation that blames an operation of that same violation.
-            # It points to the same problem, but its violation may come earlier and be simpler to explain.
+            # This violation was found under lenient assumptions, such as "a cas may fail for any reason". If a check
+            # under other assumptions failed on one of the same operations, report that check instead. It shows the same
+            # problem, and may be simpler to explain.
             for attempt in attempts:
                 if furthest.has_in_core(attempt.verdict.first_impossible):
                     return attempt
@@ -268,14 +270,14 @@ class _InterpretationSearch:
         )
 
     def _check_relaxed_interpretation(self, relaxed: Interpretation) -> _InterpretationVerdict:
-        """Checks the history without its ambiguous parts, which are the results of updates or the version numbers.
+        """Checks a copy of the history from which ambiguous data, such as the results of updates, was removed.
 
-        A violation that shows even without those parts is a violation whatever they mean. Several interpretations of
-        the history may need this same check, so its verdict is cached.
+        If even this copy is invalid, the history is invalid no matter what the removed data means. The verdict is
+        cached, because several interpretations of the history can share the same copy.
         """
         if id(relaxed) not in self._relaxed_attempts:
-            # Without the results, fewer orders of the operations can be ruled out, so this search can be slow.
-            # It gets only part of the budget, so that enough is left for the real check.
+            # Removing data from a history leaves more orders to try, so this preliminary check can be slow. Give it
+            # only part of the time, so that enough is left to check the full history.
             self._relaxed_attempts[id(relaxed)] = self._check_interpretation(
                 relaxed, self._make_budget_share(_RELAXED_SHARES)
             )
@@ -287,8 +289,8 @@ class _InterpretationSearch:
         _mark_keys_interrupted(key_checks)
         verdict = _merge_key_verdicts(history, model, key_checks)
         verdict.seconds = round(self._meter.elapsed_seconds(), 6)
-        # If `meter` covers only a share of the budget, this was one of several checks with different assumptions.
-        # The history might be valid under another meaning of its results, so a violation found here is not reported.
+        # A separate meter means that the history is ambiguous, and that Ctrl-C came while one interpretation of it was
+        # being tried. Another interpretation might be valid, so the verdict has to be "unknown".
         if meter is not self._meter:
             return Verdict(verdict=UNKNOWN, reason="interrupted", model=model.name, operations=verdict.operations)
         with contextlib.suppress(KeyboardInterrupt):
@@ -337,7 +339,7 @@ def _join_choice_clauses(choices: Sequence[MeaningChoice]) -> str:
 
 
 def _collect_warnings(keyed: History, normalized: History, attempt: _InterpretationVerdict) -> list[str]:
-    """Returns the warnings from normalizing the history, about its content, and about meanings that were guessed."""
+    """Returns the warnings to show with a verdict, such as "assuming that add returns the new value"."""
     warnings = []
     if normalized is not keyed:
         warnings += normalized.warnings
@@ -396,7 +398,9 @@ def _check_whole_history(history: History, model: Model, meter: BudgetMeter) -> 
         # `rule` tells the user what was violated. For transactions it is the first forbidden anomaly, such as "G1c".
         # Some models, such as the bank, do not classify anomalies. For them `rule` is the name of the model.
         verdict.rule = next((kind for kind, row in verdict.anomalies.items() if row["forbidden"]), model.name)
-        if verdict.way != watch_anomalies.ALGORITHM:  # There, the result of a write is a revision and not a value.
+        # Skip the warning about mixed-up value types for watch histories. Their writes return revision numbers, which
+        # could be mistaken for stored values.
+        if verdict.way != watch_anomalies.ALGORITHM:
             verdict.warnings = [*verdict.warnings, *collect_type_mismatch_warnings(history)]
     return verdict
 

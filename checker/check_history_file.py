@@ -61,24 +61,28 @@ def check_file(
     witness_file: str | Path | None = None,
     order: str | None = None,
 ) -> Verdict:
-    """Reads the history in a file or folder and checks it. `workers` and `progress` are passed on to `check`.
+    """Reads the history in a file or folder, and checks it.
 
-    - `model` is the name of a built-in model, or FILE.py:Name. None chooses the model that has all functions of the
-      history, provided that there is only one.
-    - `init` is the initial value. None means the model's default, which is nil or empty.
-    - `format` is one of `formats.history_loader.FORMATS`. None detects the format from the content.
-    - `budget` limits the seconds of reading and searching together, and the bytes of each of the two.
-    - `workload` selects the operations of one workload. It is required if the history has several.
-    - `options` are passed to the model, for example the `consistency` that transactions must have.
-    - `witness_file` receives a linearization of a valid history. If there is none, the verdict has a warning.
-    - `order` is one of `ORDERS`, and applies if timestamps contradict the order of events. None rejects a history whose
-      verdict depends on this choice.
+    Args:
+        path: The history file, or a folder that contains one.
+        model: The name of a built-in model, or FILE.py:Name. By default, the model is guessed from the history.
+        init: The initial value. The default depends on the model, and is nil or empty.
+        format: One of `formats.history_loader.FORMATS`. By default, it is detected from the content.
+        budget: The time limit covers reading and checking together. The memory limit applies to each separately.
+        allow_torn_tail: If true, an incomplete last line is ignored.
+        workload: The workload whose operations are checked. It is required if the history has several.
+        options: Options for the model, such as the `consistency` that transactions must have.
+        workers: Passed on to `check`.
+        progress: Passed on to `check`.
+        witness_file: The file to write a linearization to. If there is no linearization, the verdict gets a warning.
+        order: What to trust if timestamps contradict the order of the events: "events" or "time". By default, the
+            history is rejected if its verdict depends on this choice.
 
     Raises:
         HistoryError: The history is malformed.
         ModelError: There is no such model.
-        OSError: The history cannot be read, or the witness cannot be written (`filename` is then the witness file).
-        Interrupted: The user pressed Ctrl-C, possibly while the file was still being read.
+        OSError: The history cannot be read, or the witness file cannot be written. `filename` tells which.
+        Interrupted: The user pressed Ctrl-C.
     """
     if witness_file is not None and Path(witness_file).exists() and Path(witness_file).samefile(path):
         raise HistoryError(f"the witness {witness_file} is the history itself: choose another file")
@@ -116,10 +120,13 @@ def check_file(
 def add_ignored_input_from_original_file(
     verdict: Verdict, original: History, budget: Budget, init: Any, options: Mapping[str, Any] | None
 ) -> None:
-    """Adds the ignored parts of a user's original file to a verdict that was reached on a converted copy of it.
+    """Completes a verdict's list of ignored input, after a converted copy of the user's file was checked.
 
-    The conversion drops some input, so the check of the copy could not list that input as ignored. Raises `ModelError`
-    if the verdict depends on a guess about what the results in `original` mean.
+    The conversion drops some input, such as lines that are not events. The check never saw that input, so it is added
+    here from `original`.
+
+    Raises `ModelError` if the verdict depends on whether a counter's adds return the new value, and the history does
+    not show that.
     """
     # Drop the line numbers: they refer to the converted copy, and would mislead a user who opens the original file.
     ignored_in_copy = [msgspec.structs.replace(ignored, line=None) for ignored in verdict.ignored]
@@ -213,8 +220,9 @@ def recheck_whole_file(
     """Checks a finished history file again as a whole, after `--follow` has checked it event by event.
 
     The whole file can change the verdict. For example, it may fit another model better, or show that the values are
-    [key, value] pairs. `model` is None if it was guessed. Raises `HistoryError` or `ModelError` if the verdict depends
-    on a guess.
+    [key, value] pairs. `model` is None if the user did not name one.
+
+    Raises `HistoryError` or `ModelError` if the history can be read in two plausible ways that give opposite verdicts.
     """
     meter = BudgetMeter(budget)
     try:
@@ -252,7 +260,10 @@ def _needs_whole_file_interpretation(history: History, model: Model) -> bool:
 
 
 def _select_workload(history: History, workload: str | None) -> History:
-    """Returns the operations to check. Raises `HistoryError` if there are none, or if a workload must be chosen."""
+    """Returns the operations of the given workload, or all operations if `workload` is None.
+
+    Raises `HistoryError` if the result is empty, or if the history has several workloads and none was chosen.
+    """
     workloads = history.workloads()
     if workload is not None:
         history = history.of_workload(workload)

@@ -1,36 +1,26 @@
-"""Lists the algorithms that check the linearizability of one object, in the order in which they are tried.
+"""Lists the algorithms that check the linearizability of one key, and decides the order in which they are tried.
 
-The algorithms themselves are in `fast/` and `search/`; splitting a history and merging verdicts is in `check.py`. Every
-algorithm is either exact or reports only what it can prove, so the order affects nothing but speed. The near-linear
-algorithms come first. The searches follow, and share one budget. "Reductions" are numbered as in `search/`.
+Each algorithm either proves its verdict or gives up, so the order affects only speed. The cheap ones come first:
 
-1. Batched search (`search/batched_register_search.py`) checks many small registers at once, before any is checked
-   alone. It can only prove "valid": an order of the concatenated objects contains an order of each of them.
-2. The algorithms for particular data types (`append_only.py`, `counters.py`, `queues.py`, `stacks.py`, `locks.py` and
-   `unique_ids.py` in `fast/`) apply if the model is of that type and values are unique. They prove both verdicts, by
-   the theorem at the top of each file, and verify the theorem's precondition as they go.
-3. Resolving indeterminate operations (`search/resolve_info_ops.py`) applies if every operation declares the state that
-   it requires and the state that it produces. It proves "invalid" or shrinks the problem, by reductions 5 and 6.
-4. Zones (`fast/unique_value_registers.py`) applies if every required value has one producer and no indeterminate
-operation is
-   left. It proves both verdicts (Gibbons & Korach 1997, with chains of cas operations treated as blocks).
-5. Depth-first search (`search/depth_first.py`, `search/compiled_depth_first.py`) always applies. It runs first with a
-   small node limit and later with a large one, in two orders. It proves both verdicts (Lowe 2017: an operation is
-   linearized only when a return forces it).
-6. The relaxed sweep applies if indeterminate operations are left. It allows more than the store may do, so it can only
-   prove "invalid".
-7. Beam search also applies if indeterminate operations are left. It finds an order or gives up, so it can only prove
-   "valid".
-8. The sweep (`search/breadth_first_search.py`, `search/compiled_breadth_first_search.py`) runs if no order was found,
-or earlier if
-   the history looks invalid. It proves both verdicts, because it drops only configurations that another one dominates
-   (reductions 1 to 4, and 7).
+1. Algorithms for one data type: lists, sets, counters, queues, stacks, locks and unique IDs (`fast/`).
+2. A pass that works out which timed-out operations took effect (`search/resolve_info_ops.py`). It either proves the
+   history invalid, or simplifies it for the next algorithms.
+3. The Gibbons-Korach algorithm for registers in which each value is written once (`fast/unique_value_registers.py`).
 
-Transactions are checked by their dependencies instead (`transactions/`), as in Elle. This proves both verdicts for
-lists. For registers, "valid" means only that no contradiction was found.
+General searches follow. They take turns, with growing size limits:
 
-The searches (5 to 8) exist in plain Python and in compiled form. `search/algorithm_dispatch.py` explains why and
-chooses one.
+4. Depth-first search (`search/depth_first.py`, after Lowe 2017). It can prove either verdict.
+5. Breadth-first search, called "sweep" in the code (`search/breadth_first_search.py`). It can prove either verdict,
+   because it drops a search state only if another state is at least as good.
+6. A breadth-first search that lets each timed-out operation take effect any number of times ("relaxed sweep"). It
+   accepts some invalid histories, so it can only prove "invalid".
+7. Beam search, which keeps only the most promising states. It can miss a linearization, so it can only prove "valid".
+
+Each search exists both in plain Python and in compiled form; `search/algorithm_dispatch.py` chooses between them.
+
+Two kinds of check happen elsewhere. Many small registers are first checked in one batch, which can only prove "valid"
+(`search/batched_register_search.py`). Transactions are checked for dependency cycles, as in Elle (`transactions/`).
+That check is exact for lists, but for registers "valid" only means that no contradiction was found.
 """
 
 from __future__ import annotations
@@ -142,9 +132,9 @@ def iter_exhaustive_linearizability_searches(
     if search.has_info_ops:
         yield "relaxed sweep", lambda: search.run_sweep(meter, 1 << 11, relaxed=True)
         if not search.compiled:
-            # In plain Python, depth-first search can spend minutes on the subsets of a few dozen indeterminate
-            # transactions. The beam prefers linearizations that use few of them, and often finds one quickly. Its
-            # limit is low here, because with many clients it is the beam that can take minutes.
+            # Without compiled code, depth-first search can spend minutes guessing which timed-out operations took
+            # effect. So first try a beam search, which assumes that few did, and often succeeds quickly. Keep its size
+            # limit low, because with many clients it can take minutes too.
             yield "beam of 32", lambda: search.run_sweep(meter, 1 << 11, width=32)
     else:
         # Breadth-first search goes first: it stops at a violation, whereas depth-first search keeps backtracking.
@@ -164,7 +154,7 @@ def iter_exhaustive_linearizability_searches(
 
 
 def iter_algorithms_that_prove_violations(problem: Problem, meter: BudgetMeter) -> Algorithms:
-    """Yields the algorithms that are good at proving a small object invalid."""
+    """Yields the algorithms that can quickly find a violation in a short history."""
     yield from _iter_data_type_algorithms(problem, meter)
     if len(problem) <= _MAX_OPS_FOR_DIRECT_SWEEP:
         yield "sweep", lambda: Sweep(problem, meter, 1 << 8).decide()
@@ -177,11 +167,10 @@ def iter_algorithms_that_prove_violations(problem: Problem, meter: BudgetMeter) 
 
 
 def run_algorithms(algorithms: Algorithms, meter: BudgetMeter) -> AlgorithmResult:
-    """Runs the algorithms in turn until one reaches a verdict. Returns `GaveUp`, without raising, if the budget runs
-    out.
+    """Runs the algorithms in turn until one reaches a verdict. The outcome is `GaveUp` if none does.
 
-    If an algorithm runs out of memory, the next one is tried, since it starts with that memory free again. Time and
-    steps are shared, so running out of these ends the whole sequence.
+    If an algorithm runs out of memory, the next one is tried, because that memory is then free again. If the time or
+    the steps run out, no further algorithm is tried. `OutOfBudgetError` is never raised.
     """
     result = AlgorithmResult(GaveUp("no algorithm applies"), "")
     while True:
@@ -229,11 +218,10 @@ def can_prove_invalid(model: Model, operations: Sequence[Op], meter: BudgetMeter
 def check_object_linearizability(
     model: Model, operations: Sequence[Op], meter: BudgetMeter, *, witness: bool = True
 ) -> Outcome:
-    """Checks whether operations on one object are linearizable, with the quick algorithms first and full search after
-    them.
+    """Checks whether the operations on one key are linearizable. Tries fast algorithms first, then a full search.
 
-    If `witness` is false, a `Valid` outcome may lack its linearization. This avoids creating an `Op` for every
-    operation of a large object.
+    If `witness` is false, a `Valid` outcome may lack its linearization. This saves creating an `Op` for every operation
+    of a long history.
     """
     try:
         problem = build_linearizability_problem(model, operations, meter)

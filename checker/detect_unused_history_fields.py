@@ -31,7 +31,8 @@ def count_unused_fields(tally: IgnoredTally, op: Op, model: Model, count: int = 
     `count` is the number of operations that have the same fields as `op`.
     """
     for name in set(_optional_fields(op)) - get_declared_fields(model):
-        # An extra field named "value" is what a fail or info completion returned, so report it as an ignored result.
+        # If a failed or timed-out operation returned a value, it is stored as an extra field named "value". To the user
+        # it is a result, so report it as one.
         if name == "value":
             tally.add(IgnoredKind.RESULT, "failed or indeterminate operations", op.line, count)
         else:

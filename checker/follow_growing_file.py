@@ -80,16 +80,14 @@ class FollowOptions(NamedTuple):
 def follow_file(
     options: FollowOptions, budget: Budget | None = None, watch: Callable[[FollowProgress], None] | None = None
 ) -> Verdict:
-    """Follows a growing file. Returns as soon as a violation is proved, or else returns the verdict on the whole file.
+    """Checks a history file while it grows, like `tail -f`, and returns the verdict.
 
-    `watch` is called periodically with the progress. A last line without a newline counts if it is a complete event. An
-    incomplete one is an error, as in `check_file`. But after Ctrl-C or the parent's exit that line may still be being
-    written, so it causes only a warning.
+    Returns early as soon as a violation is proved. `watch` is called periodically with the progress.
 
     Raises:
-        HistoryError: The history is malformed, or the file was truncated or replaced before it proved a violation.
+        HistoryError: The history is malformed, or the file was truncated or replaced before any violation was found.
         OSError: The file cannot be opened.
-        Interrupted: The user pressed Ctrl-C. The exception holds the verdict on what was written until then.
+        Interrupted: The user pressed Ctrl-C. The exception holds the verdict on the events so far.
     """
     feeder = _LineFeeder(options, budget)
     with options.path.open("rb") as file:
@@ -111,6 +109,8 @@ def follow_file(
             raise Interrupted(verdict) from None
         if growing_file.was_replaced:
             return _conclude_after_file_replaced(feeder, growing_file.line_count)
+        # A half-written last line is normally an error. If the parent process has exited, the line may have been cut
+        # off in mid-write, so it causes only a warning.
         feeder.feed_partial_line(growing_file, is_writer_done=not growing_file.has_parent_exited)
     verdict = feeder.finish()
     if verdict.verdict == INVALID and _should_restart_with_keys(options, growing_file.line_count):
@@ -119,9 +119,10 @@ def follow_file(
 
 
 def _should_restart_with_keys(options: FollowOptions, line_count: int) -> bool:
-    """Checks whether the check must restart because the file's values turn out to be [key, value] pairs.
+    """Checks whether the file's values look like Jepsen's [key, value] pairs, but were treated as plain values.
 
-    Only the first lines of the file are examined.
+    That mistake can cause a false violation, so the caller then checks the file again, key by key. Only the first lines
+    of the file are examined.
     """
     if options.keyed:
         return False
@@ -154,13 +155,14 @@ class _LineFeeder:
         self._workloads: set[str] = set()
         self._warnings: list[str] = []
         self._result_fields = ResultFields()
-        # The next four attributes collect the events and other clues from which the model is guessed, if it must be.
+        # If the user named no model, the next four attributes collect the information that is needed to guess one.
         self._buffered_events: list[tuple[int, dict[str, Any]]] = []
         self._open_arguments: dict[str, Any] = {}  # Maps each process to the argument of its open operation.
         self._functions: set[str] = set()
         self._candidate_models: list[str] = []  # The names of the models that support every function seen so far.
-        # With `parent_pid`, a Splitbrain run writes the file, so it is known exactly how a line spells its workload.
-        # A search for these bytes then skips the lines of other workloads, which is faster than parsing them.
+        # The workload's name as JSON bytes. Searching a line for these bytes is a fast way to skip other workloads
+        # without parsing. This is safe only if Splitbrain itself writes the file, because its exact JSON formatting is
+        # then known.
         self._encoded_workload: bytes | None = None
         if options.parent_pid is not None and options.workload is not None:
             self._encoded_workload = json.dumps(options.workload, ensure_ascii=False).encode()
@@ -203,8 +205,8 @@ class _LineFeeder:
             self._candidate_models = find_models_supporting_functions(self._functions)
             fits_no_model = not self._candidate_models and not self._functions <= Versioned.functions
             if len(previous_candidates) == 1 and fits_no_model:
-                # Only one model fitted until now, and the new function rules it out too.
-                # Choose it anyway, so that the user gets its error message, which names the unsupported function.
+                # No model supports all the operation names seen so far. Return the model that fitted before this event,
+                # because its error message will tell the user which operation is not supported.
                 return previous_candidates[0]
         has_enough_events = self._track_result(event) or len(self._buffered_events) == _MAX_SAMPLE_EVENTS
         candidates = self._candidate_models
@@ -213,11 +215,10 @@ class _LineFeeder:
         return None
 
     def _track_result(self, event: dict[str, Any]) -> bool:
-        """Checks whether this event shows what the operations return, which is needed to guess the model.
+        """Checks whether this event is a successful completion with a real result, not just a copy of the argument.
 
-        Two models may have the same functions and differ only in their results, so the guess waits for a real result.
-        That is an "ok" completion whose value is more than a copy of the invocation's argument. To compare the two,
-        this method also remembers the argument of each invocation.
+        Guessing the model has to wait for such an event, because two models may differ only in what their operations
+        return. If the event is an invocation, its argument is remembered for the comparison.
         """
         process = str(get_event_process(event))
         value = event.get("value")
@@ -311,10 +312,10 @@ class _GrowingFile:
         self._last_bytes_read = b""
 
     def read_lines(self) -> Iterator[tuple[int, bytes]]:
-        """Yields (line number, text) for each complete line as it appears, and `_END_OF_BATCH` after each batch of
-        lines.
+        """Yields (line number, text) for each complete line as it appears.
 
-        Stops when the file has been idle for too long, when it is replaced, or when the parent process exits.
+        Also yields `_END_OF_BATCH` after each batch of lines. Stops when the file has been idle for too long, when it
+        is replaced, or when the parent process exits.
         """
         last_growth_time = time.monotonic()
         while not self._detect_replacement():
@@ -352,9 +353,9 @@ class _GrowingFile:
         yield _END_OF_BATCH
 
     def _detect_replacement(self) -> bool:
-        """Sets and returns `was_replaced`: the file was truncated or rewritten, or its path now names another file.
+        """Checks whether the file was truncated, rewritten or replaced, and stores the answer in `was_replaced`.
 
-        A file that was only deleted is still followed.
+        Deleting the file does not count, so a deleted file is still followed.
         """
         offset = self._file.tell() - len(self._last_bytes_read)
         if os.pread(self._file.fileno(), len(self._last_bytes_read), offset) != self._last_bytes_read:

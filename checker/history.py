@@ -82,13 +82,7 @@ class Op(msgspec.Struct, frozen=True, kw_only=True):
     - "info": the outcome is unknown, for example after a timeout. The operation may take effect at any time after its
       invocation, or never.
 
-    `invoked` and `returned` are positions in the order of events; `returned` is None for an "info" operation. `line` is
-    the line of the invocation in the file that the history was read from.
-
-    `fields` and `result_fields` hold the extra fields of the invocation and of the completion, such as `if_match` or
-    `etag`; they are None if there are none. A row of a table stands for both events, and all its extra columns are in
-    `fields`. Only a successful operation has a `result`. If another completion carries a value that differs from the
-    argument, that value is `result_fields["value"]`.
+    `invoked` and `returned` are the positions of the two events in the history. `returned` is None for "info".
     """
 
     process: int | str
@@ -107,8 +101,12 @@ class Op(msgspec.Struct, frozen=True, kw_only=True):
     node: str | None = None
     op: str | None = None
     workload: str = ""  # the workload that issued the operation, since a run can have several
-    line: int | None = None
+    line: int | None = None  # The line number of the invocation in the history file.
+    # The invocation's extra fields, such as `if_match`, or None if there are none. If the history was read from a table
+    # with one row per operation, all extra columns go here.
     fields: Mapping[str, Any] | None = None
+    # The completion's extra fields, such as `etag`, or None if there are none. If a failed or timed-out operation
+    # returned something other than its argument, that value goes here under "value", instead of into `result`.
     result_fields: Mapping[str, Any] | None = None
 
     def as_dict(self) -> dict[str, Any]:
@@ -148,7 +146,7 @@ class EventPairer:
     def add_event(self, event: Mapping[str, Any], line: int | None = None) -> Op | None:
         """Adds the next event, and returns the operation that it completes, if any.
 
-        Events of the nemesis are skipped. A malformed event raises `HistoryError` and leaves the pairer unchanged.
+        Nemesis events are skipped. A malformed event raises `HistoryError` and is not recorded.
         """
         if type(event) is not dict and not isinstance(event, Mapping):
             raise HistoryError(f"an event must be a map, this is {_quote_value(event)}", line)
@@ -508,9 +506,10 @@ class History:
     def from_intervals(operations: Sequence[Op]) -> History:
         """Creates a history from operations that are ordered only by their `invoke_time` and `return_time`.
 
-        A `return_time` of None means that the operation never returned. Intervals are closed, so at equal times
-        invocations come before returns: an operation that returned in the same clock tick in which another one was
-        invoked may have been concurrent with it. The opposite order would raise false alarms on coarse clocks.
+        A `return_time` of None means that the operation never returned.
+
+        If one operation returns at the same time as another is invoked, the two count as concurrent. A coarse clock
+        cannot tell which came first, and assuming an order could report a false violation.
         """
         spans: list[tuple[int, int | None]] = []
         for op in operations:
@@ -602,9 +601,8 @@ def _encode_operation(op: Op, builder: ColumnsBuilder) -> tuple[tuple[int, ...],
     row = (
         process,
         builder.intern_function(op.f),
-        # `op.key` holds a list key such as [1, 2] as the tuple (1, 2). Store it in the value table as the list again.
-        # The table treats both forms as one value, and keeps the form that it saw first.
-        # So if it got the tuple, a later argument or result [1, 2] would also be read back as a tuple.
+        # Convert a tuple key such as (1, 2) back to the list [1, 2] before interning. Both forms get the same code, and
+        # the first one interned wins. Otherwise a later result [1, 2] would be decoded as a tuple.
         intern(thaw(op.key)),
         intern(op.value),
         intern(op.result),
@@ -646,7 +644,10 @@ def extract_extra_fields(event: Mapping[str, Any]) -> dict[str, Any] | None:
 
 
 def rename_columns_clashing_with_event_fields(extra: Mapping[str, Any]) -> dict[str, Any]:
-    """Renames the extra columns of a table whose names mean something else in an event, such as `index`."""
+    """Renames the extra columns of a table, such as a CSV file, that have the name of a standard event field.
+
+    For example, "index" becomes "index column".
+    """
     fields = {}
     for name, content in extra.items():
         if name in EVENT_FIELDS:
@@ -659,9 +660,11 @@ def rename_columns_clashing_with_event_fields(extra: Mapping[str, Any]) -> dict[
 def split_completion_value(kind: str, argument: Any, returned: Any) -> tuple[Any, dict[str, Any] | None]:
     """Converts the `value` of a completion event to the pair (`Op.result`, `Op.result_fields`).
 
-    If the completion's type `kind` is "ok", the value is the result. A "fail" or "info" completion normally has no
-    result, so its value is kept as an extra field, or dropped if it only repeats the argument. The exception is a list
-    of Kafka-style messages. These were observed whatever the outcome, so they always count as the result.
+    If the completion's type `kind` is "ok", the value is the result. For "fail" and "info", the value is kept as an
+    extra field, unless it only repeats the argument.
+
+    A list of Kafka-style messages always counts as the result, because the client saw those messages whatever the
+    outcome.
     """
     if kind == OK or has_kafka_style_messages(returned):
         return returned, None

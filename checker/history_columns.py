@@ -25,16 +25,18 @@ NAMED_PROCESS_BASE = -NEVER
 
 
 class Columns(msgspec.Struct, kw_only=True, eq=False):
-    """Holds operations in invocation order, as one-dimensional arrays of equal length.
+    """Stores a history as parallel integer arrays, with one entry per operation, in order of invocation.
 
-    - `process` is the process's number, or encodes its name (see `NAMED_PROCESS_BASE`).
-    - `f` is an index into `names`.
-    - `key`, `value`, `result`, `error`, `node`, `op`, `workload`, `fields` and `result_fields` are codes in `values`,
-      where 0 is None. Each of the last five columns is None if no operation has that attribute.
-    - `type` is OK_CODE, FAIL_CODE or INFO_CODE.
-    - `invoked` and `returned` are positions in the order of events. `returned` is NEVER if the operation never
-      returned.
-    - Indices, times (in nanoseconds) and lines are UNKNOWN where they were not recorded.
+    Each array is named after an attribute of `Op`. The attributes are encoded as follows:
+
+    - `process`: the process number, or a negative code for a process name (see `NAMED_PROCESS_BASE`).
+    - `f`: an index into the list `names`.
+    - `type`: OK_CODE, FAIL_CODE or INFO_CODE.
+    - `invoked`, `returned`: the event's position in the history, or NEVER if the operation never returned.
+    - Event indices, times (in nanoseconds) and line numbers: the number itself, or UNKNOWN if it was not recorded.
+    - All other attributes, such as `key` and `result`: an index into the table `values`, in which 0 means None.
+
+    An optional array, such as `node`, is None if no operation has that attribute.
     """
 
     names: list[str]

@@ -168,7 +168,7 @@ def reject_if_other_model_changes_verdict(
     for name in _list_competing_models(history, verdict):
         try:
             other = make_model(name, init, **(options or {}))
-        # This model does not accept the given initial value or options, so the user cannot have meant it.
+        # Skip a model that rejects the user's initial value or options. It cannot be the model that the user intended.
         except ModelError:
             continue
         if _has_opposite_verdict(history, other, meter, verdict):
@@ -182,11 +182,13 @@ def reject_if_other_model_changes_verdict(
 def reject_if_counter_results_are_ambiguous(
     history: History, verdict: Verdict, meter: BudgetMeter, init: Any = None, options: Mapping[str, Any] | None = None
 ) -> None:
-    """Raises `ModelError` if a valid counter history would be invalid under another plausible meaning of its results.
+    """Raises `ModelError` if a counter history is valid only because the results of its adds were ignored.
 
-    Suppose that add(1) returned 1. Jepsen copies the argument into each completion, so the checker normally takes the 1
-    for such a copy and ignores it. But if the history has a separate field for results, the 1 may be the counter's new
-    value. If that meaning makes the history invalid, the user must choose.
+    For example, suppose that add(1) returned 1. The checker normally ignores this result, because Jepsen copies the
+    argument into each completion. But the 1 could also be the counter's new value.
+
+    That second reading is tried if the file has a separate field for results. If it makes the history invalid, the user
+    must say which reading is right.
     """
     if verdict.verdict != VALID or verdict.model != "counter" or not history.has_separate_results:
         return
@@ -203,9 +205,9 @@ def _list_competing_models(history: History, verdict: Verdict) -> Sequence[str]:
     if verdict.verdict == INVALID:
         return list_alternative_models(verdict.model, history)
     stricter = _STRICTER_MODELS.get(verdict.model, ())
-    # A valid history is compared with stricter models, such as a lock that only its holder may release.
-    # That model identifies the holder by process ID, but a client gets a new ID after an indeterminate operation.
-    # It could then report a false violation, so histories with indeterminate operations are not compared.
+    # A valid history might be invalid under a stricter model that the user intended, such as a lock that only its
+    # holder may release. Do not try such a model if any operation timed out. A client gets a new process ID after a
+    # timeout, so it would no longer be recognized as the holder.
     if verdict.verdict == UNKNOWN or not stricter or any(op.type == INFO for op in history):
         return ()
     return stricter
@@ -244,13 +246,12 @@ def _split_name_into_words(name: str) -> Iterator[str]:
 def _may_identify_objects(history: History, name: str, verdict: Verdict) -> bool:
     """Checks whether an ignored field, such as "account", could be the real key of the operations.
 
-    The caller then splits the history by this field, to see whether the verdict flips. How much a flip means depends on
-    the verdict. A valid history nearly always becomes invalid when it is split by an arbitrary field, so the field
-    qualifies only if its name sounds like a key. An invalid history rarely becomes valid by accident, so there the
-    field also qualifies if some operations share a value of it.
+    The caller then splits the history by this field, to see whether the verdict changes.
     """
     words = set(_split_name_into_words(name))
     has_key_like_name = not words.isdisjoint(_OBJECT_WORDS)
+    # Splitting a valid history by an arbitrary field nearly always makes it invalid, which proves nothing. So if the
+    # history is valid, consider only fields whose name sounds like a key.
     if not words.isdisjoint(_DETAIL_WORDS) or (verdict.verdict == VALID and not has_key_like_name):
         return False
     values: set[Hashable] = set()
@@ -259,6 +260,8 @@ def _may_identify_objects(history: History, name: str, verdict: Verdict) -> bool
         if value is None:
             return False
         values.add(freeze(value))
+    # Even without a key-like name, a field may be a key if several operations share a value. A field that is different
+    # in every operation is more likely a request ID.
     return len(values) > 1 and (has_key_like_name or len(values) < len(history))
 
 

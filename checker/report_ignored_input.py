@@ -21,10 +21,10 @@ class IgnoredKind(enum.StrEnum):
 
 
 class Ignored(msgspec.Struct, frozen=True):
-    """A part of the input that had no influence on the verdict.
+    """A part of the input that had no influence on the verdict, such as an unknown field.
 
-    `name` is the name of the field, function, sheet or file; for events and lines it describes which ones are meant.
-    `count` is the number of operations, events, lines or files, and `line` is the line of the first one.
+    `name` identifies the part, for example "etag" or "events of the nemesis". `count` says how often it occurred, and
+    `line` is the line number of its first occurrence.
     """
 
     kind: IgnoredKind
@@ -59,7 +59,7 @@ _PHRASES = {
 
 
 def describe_ignored_input(ignored: Sequence[Ignored]) -> list[str]:
-    """Returns one line for each record, up to `MAX_PRINTED`."""
+    """Returns one line of text for each ignored part of the input. Parts beyond `MAX_PRINTED` are only counted."""
     lines = [record.describe() for record in ignored[:MAX_PRINTED]]
     if len(ignored) > MAX_PRINTED:
         lines.append(f"{len(ignored) - MAX_PRINTED:,} more, which --json lists")
@@ -67,7 +67,7 @@ def describe_ignored_input(ignored: Sequence[Ignored]) -> list[str]:
 
 
 class IgnoredTally:
-    """Counts ignored parts by kind and name."""
+    """Counts how often each field, result or event in a history was ignored by the checker."""
 
     def __init__(self) -> None:
         self._records: dict[tuple[IgnoredKind, str], Ignored] = {}

@@ -1,6 +1,7 @@
-"""Splits a history into the operations of each object, without leaving the columnar form of a large history.
+"""Splits a history into objects, which are the parts that can be checked independently.
 
-An object is the unit that is checked independently. It is usually a key, but `Model.partition` can define it otherwise.
+An object is usually one key, but `Model.partition` can define it otherwise. A large history that is stored as arrays is
+split without creating an `Op` for each operation.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ class SelectedOperations(Sequence[Op]):
 
     @property
     def returned(self) -> Integers:
-        """The position of each selected operation's return. Going through `columns` would copy every column."""
+        """The position of each selected operation's return. This equals `columns.returned`, but is cheaper."""
         if self._rows is None:
             return self.history_columns.returned
         return self.history_columns.returned[self._rows]
@@ -89,7 +90,10 @@ class SelectedOperations(Sequence[Op]):
 
 
 def concatenate_object_columns(objects: Sequence[SelectedOperations]) -> tuple[Columns, Integers]:
-    """Concatenates the columns of several objects of one history. Also returns the index of each row's object."""
+    """Joins the operations of several keys of one history into a single table.
+
+    Also returns an array that gives, for each row, the index in `objects` that the row came from.
+    """
     rows_by_object = [operations.rows for operations in objects]
     object_indices = np.repeat(np.arange(len(objects)), [len(rows) for rows in rows_by_object])
     return objects[0].history_columns.take(np.concatenate(rows_by_object)), object_indices
@@ -108,10 +112,10 @@ def is_user_model_without_partition(model: Model) -> bool:
 
 
 def find_keyless_operation_name(history: History, model: Model) -> str | None:
-    """Returns the function name of the first operation without a key, if all keys must be checked together.
+    """Returns the name of a keyless operation, such as "clear", that prevents checking each key separately.
 
-    That is necessary if other operations do have keys, and a user-defined model does not define `partition`. The
-    keyless operation, such as a "clear", may then affect every key. Returns None in all other cases.
+    Such an operation may affect every key. This matters only if other operations do have keys, and the model is
+    user-defined and has no `partition` method. In all other cases, the result is None.
     """
     if not is_user_model_without_partition(model) or not has_keyed_and_unkeyed_operations(history):
         return None

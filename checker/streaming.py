@@ -1,13 +1,12 @@
 """Checks a history while it grows: `Checker` takes one event at a time and reports a violation as soon as it is proved.
 
-Each object (usually a key) is checked separately. For a list, each read is compared with the longest read so far
-(`fast/incremental_list_checker.py`). All other objects use a breadth-first search that waits for the outcomes of open
-operations (`search/incremental_linearizability_search.py`). Both algorithms forget what is already decided.
+Each key is checked separately, by an incremental algorithm. Append-only lists use `fast/incremental_list_checker.py`,
+and all other data types use `search/incremental_linearizability_search.py`.
 
-Some objects cannot be checked online, for example because the frontier grows too large or the model needs the whole
-history. These are checked with `check` from time to time, as long as their operations fit into memory.
+Some keys cannot be checked incrementally, for example because the search grows too large. The operations of these keys
+are stored, and checked from scratch from time to time, as long as they fit into memory.
 
-An invalid prefix stays invalid, so a run can stop at the first violation. The final verdict of a run still comes from
+Later events cannot undo a violation, so a test run can stop at the first one. The run's final verdict still comes from
 checking its whole history.
 """
 
@@ -63,7 +62,7 @@ class _StreamedObject:
         # Why this object can no longer be checked event by event, or None as long as it can.
         self.offline_reason: str | None = None
         self.impossible_op: Op | None = None
-        # For the violation report: the values that the object could have had while `impossible_op` was running.
+        # After a violation: the states that the non-linearizable operation could legally have seen.
         self.possible_states: list[str] = []
         self._model = model
         self._meter = meter
@@ -74,8 +73,8 @@ class _StreamedObject:
         else:
             self._sweep = OnlineSweep(model, meter, _MAX_FRONTIER_SIZE)
         self._next_recheck_at = 0
-        # True if a violation can be reported only at the end of the history, because later events may clear it up.
-        # For example, a Kafka message that looks lost may still be polled.
+        # True if the verdict must wait for the end of the history, because what looks like a violation may turn out to
+        # be harmless. For example, a Kafka message that looks lost may still be polled later.
         self._must_wait_for_end = model.waits
 
     @property
@@ -143,10 +142,10 @@ class _StreamedObject:
             self.stop_online_check(describe_exception(error))
 
     def _recheck_if_due(self) -> None:
-        """Looks for an early violation on a key that can no longer be checked event by event.
+        """Checks this key's stored history from scratch, if it has grown enough since the last such check.
 
-        Whenever the key's history has grown enough, this runs the ordinary `check` on it, with a small budget.
-        Operations that are still running count as indeterminate.
+        This is the fallback for a key that cannot be checked incrementally. It lets a violation be reported before the
+        history ends. The check gets a small step limit, and treats running operations as timed out.
         """
         if self.stored_ops is None or len(self.stored_ops) < self._next_recheck_at:
             return
@@ -185,16 +184,14 @@ class _StreamedObject:
 class Checker:
     """Checks a history incrementally. Call `feed` with each event as it happens, and `finish` at the end.
 
-    `budget.bytes` limits the checker's memory. Up to half of that memory holds completed operations, which are needed
-    to explain a violation in detail, and to check keys that cannot be checked event by event. When that half is full,
-    the operations of some keys are discarded. A violation on such a key gets only a short explanation. If such a key
-    cannot be checked event by event, its verdict is unknown.
+    `budget.bytes` limits the memory. Up to half of it is used to store completed operations. When that half is full,
+    the operations of some keys are discarded. These keys are still checked, but a violation gets only a short
+    explanation. If a key also becomes too hard to check incrementally, its verdict is "unknown".
 
-    `budget.seconds` and `budget.steps` do not limit `feed`. They apply only to the checks that `finish` runs on the
-    stored operations.
+    `budget.seconds` and `budget.steps` apply only to `finish`, not to `feed`.
 
-    Operations that stand for several others are rejected. An example is draining a queue, which stands for one dequeue
-    per element: the checker must know an operation when it is invoked, but the elements are known only at completion.
+    Bulk operations, such as draining a queue, are rejected. A drain counts as one dequeue per element, and the number
+    of elements is not known yet when it is invoked.
     """
 
     def __init__(self, model: Model, budget: Budget | None = None) -> None:
@@ -224,7 +221,7 @@ class Checker:
     def lag(self) -> int:
         """The number of events that were fed but are not fully checked, because an earlier operation is still open."""
         position = self._pairer.position
-        # Only keys with a running operation can lag behind. There is at most one such key per client.
+        # Checking a key can be held up only by a running operation, so look only at the keys that have one.
         checked_until = (self._objects[key].checked_until(position) for key in self._open_keys.values())
         return position - min(checked_until, default=position)
 
@@ -238,7 +235,7 @@ class Checker:
             return self.verdict
         position = self._pairer.position
         completed = self._pairer.add_event(event, line)
-        # If the position did not advance, `add_event` skipped the event as one of the nemesis. Report it as ignored.
+        # `add_event` skips nemesis events without advancing the position. Report such an event as ignored.
         if self._pairer.position == position:
             self._ignored.add(IgnoredKind.EVENT, NEMESIS_EVENTS, line)
             return None
@@ -280,8 +277,8 @@ class Checker:
             verdict = _check_remaining_objects(self.model, self.budget, list(self._objects.values()))
         time_warnings = self._timestamps.warnings
         verdict.warnings = [*time_warnings, *(warning for warning in verdict.warnings if warning not in time_warnings)]
-        # Merge the ignored input that was collected from all events with that which `check` listed, without duplicates.
-        # The first takes precedence, because `check` may have been given only some of the keys.
+        # There are two lists of ignored input: one collected while events were fed, and one in the verdict. Merge them.
+        # For duplicates, keep the entry from the events, because the verdict's list may cover only some keys.
         from_events = ignored.sorted_records()
         listed = {(record.kind, record.name) for record in from_events}
         from_check = [record for record in verdict.ignored if (record.kind, record.name) not in listed]
@@ -336,9 +333,7 @@ class Checker:
             evicted.stored_bytes = 0
 
     def _record_violation(self, invalid: _StreamedObject) -> None:
-        """Sets `verdict` to a short explanation: the operation that cannot be linearized, and the states it could have
-        observed.
-        """
+        """Sets `verdict` to "invalid", with a short explanation that names the non-linearizable operation."""
         assert invalid.impossible_op is not None
         self._invalid_object = invalid
         message = invalid.describe_violation()
@@ -362,7 +357,10 @@ class Checker:
         )
 
     def _explain_violation(self, invalid: _StreamedObject) -> Verdict:
-        """Returns the full explanation from `check` if the object's operations are still stored, else the short one."""
+        """Returns a verdict with a detailed explanation, by checking the invalid key's whole history again.
+
+        If that history was discarded to save memory, returns the existing verdict with its short explanation.
+        """
         assert self.verdict is not None
         if invalid.stored_ops is None:
             return self.verdict
@@ -388,7 +386,7 @@ def _check_remaining_objects(model: Model, budget: Budget, objects: Sequence[_St
     if stored_histories:
         verdict = check(History(chain.from_iterable(stored_histories)), model, budget)
         if needs_whole_history(type(model)):
-            # For such a model, all keys were stored as one object, so this verdict already covers the whole history.
+            # This model checks all keys together, so the verdict already covers the whole history.
             return verdict
         rows |= {row["key"]: row for row in verdict.per_key}
     if verdict.verdict != INVALID:
@@ -401,7 +399,8 @@ def _check_remaining_objects(model: Model, budget: Budget, objects: Sequence[_St
 def _merge_per_key_rows(model: Model, offline_verdict: Verdict, rows: Sequence[Mapping[str, Any]]) -> Verdict:
     """Combines the per-key results in `rows` into one verdict, which is the worst of them.
 
-    The warnings and the list of ignored input are copied from `offline_verdict`.
+    `offline_verdict` is the verdict on the keys that could not be checked incrementally. Its warnings and its list of
+    unused input are carried over.
     """
     overall = worst_verdict(row["verdict"] for row in rows)
     decisive = [row for row in rows if row["verdict"] == overall]

@@ -38,8 +38,7 @@ class TimestampMonitor:
 def collect_backwards_timestamp_warnings(columns: Columns) -> list[str]:
     """Returns a list with one warning about the first timestamp that goes backwards, or an empty list if none does.
 
-    The timestamps of `info` completions are ignored, because `columns` does not record where those events occurred. It
-    does not record the line number of any completion either, so the warning names the line of the invocation.
+    The completions of timed-out operations are not examined, because their position in the history is not stored.
     """
     # These arrays have one entry per event: first all invocations, then all completions.
     completed_rows = np.flatnonzero(columns.returned < NEVER)
@@ -53,6 +52,7 @@ def collect_backwards_timestamp_warnings(columns: Columns) -> list[str]:
     if not len(decreases):
         return []
     previous_event, event = order[decreases[0]], order[decreases[0] + 1]
+    # Only invocations have a stored line number, so a completion is reported by the line of its invocation.
     line = int(columns.line[rows[event]])
     if line == UNKNOWN:
         location = ""
@@ -64,7 +64,10 @@ def collect_backwards_timestamp_warnings(columns: Columns) -> list[str]:
 
 
 def can_order_by_time(columns: Columns) -> bool:
-    """Checks whether all events have timestamps and none has an index, so that timestamps may give the true order."""
+    """Checks whether the events may be sorted by timestamp.
+
+    Every event must have a timestamp. The events must not have index numbers, because those already fix the order.
+    """
     is_completed = columns.type != INFO_CODE
     return bool(
         np.all(columns.invoke_index == UNKNOWN)

@@ -27,14 +27,17 @@ _ELLIPSIS = "..."
 
 
 class Truth(enum.Enum):
-    """Replaces booleans in frozen values, because True equals 1 in Python but not in a history."""
+    """Stands in for True and False when values are compared, because Python treats True as equal to 1."""
 
     FALSE = "false"
     TRUE = "true"
 
 
 class Shape(enum.Enum):
-    """Tags a frozen map or set. A string would not do as the tag: the list ["set", [1]] must not equal a set."""
+    """Marks a tuple as the hashable form of a map or a set, as in `(Shape.SET, (1, 2))`.
+
+    The marker is an enum because a string could also be the first element of an ordinary list.
+    """
 
     MAP = "map"
     SET = "set"
@@ -154,7 +157,8 @@ class ValueTable:
         self._pair_codes: dict[int, int] = {}
         # Other lists, such as the micro-operations of a transaction, are stored as msgpack, in a quarter of the memory.
         self._list_codes: dict[bytes, int] = {}
-        # The next two sequences are indexed by code. They hold the stored value and the form in which it is stored.
+        # For each interned value, `_stored` holds its data and `_storage_forms` says how the data is encoded. The
+        # value's integer code is the index into both.
         self._stored: list[Any] = [None]
         self._storage_forms = bytearray(1)
         # The codes of the two-element lists whose elements have not been interned yet.
@@ -230,8 +234,8 @@ class ValueTable:
     def element_codes(self) -> tuple[Integers, Integers]:
         """Returns two arrays that unpack the two-element lists in this table, such as the [expected, new] of a cas.
 
-        Both are indexed by a value's ID (code). They hold the IDs of its first and its second element, or -1 if the
-        value is no such list.
+        If the value with code i is such a list, entry i of the arrays holds the codes of its first and its second
+        element. Otherwise both entries are -1.
         """
         if self._cached_element_codes is not None and len(self._cached_element_codes[0]) == len(self):
             return self._cached_element_codes
@@ -281,9 +285,10 @@ def _is_msgpack_safe(value: list[Any], depth: int = 1) -> bool:
 
 
 def _pack_list(value: Sequence[Any]) -> bytes | None:
-    """Encodes a list so that two lists get the same bytes if and only if they are equal when frozen.
+    """Encodes a list as msgpack bytes, so that two lists get the same bytes exactly if they are the same value.
 
-    Returns None if the list contains a map, a set, an integer beyond 64 bits or a lone surrogate.
+    For example, [1] and [1.0] get the same bytes, but [true] does not. Returns None if the list contains a map, a set,
+    an integer beyond 64 bits or a lone surrogate.
     """
     try:
         if type(value) is list and _is_msgpack_safe(value):

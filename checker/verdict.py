@@ -1,8 +1,8 @@
-"""Defines the verdict on a history, the outcomes of single algorithms, and how several verdicts combine into one.
+"""Defines `Verdict`, the result of checking a history, and the results of the individual algorithms.
 
-The three outcomes (`Valid`, `Invalid`, `GaveUp`) are separate types, so that the type checker keeps an approximation
-from returning an answer that it cannot prove: a beam search returns `Valid | GaveUp`, and a relaxed search returns
-`Invalid | GaveUp`.
+An algorithm returns `Valid`, `Invalid` or `GaveUp`. These are separate types, so that a signature can state which
+verdicts an algorithm is able to prove. For example, a beam search can miss a linearization, so it returns only `Valid |
+GaveUp`.
 """
 
 from __future__ import annotations
@@ -52,31 +52,34 @@ class Verdict(msgspec.Struct, kw_only=True):
     - `verdict`: "valid", "invalid" or "unknown".
     - `reason`: why the verdict is not "valid".
     - `model`: the name of the model.
-    - `way`: the names of the algorithms that decided.
+    - `way`: the names of the algorithms that reached the verdict.
     - `operations`: the number of operations in the history.
     - `per_key`: one row of statistics for each key.
     - `warnings`: assumptions that were made while reading and interpreting the history.
     - `ignored`: the parts of the input that the check did not use.
-    - `seconds`: the time it took to reach the verdict.
-    - `explanation_seconds`: the additional time it took to explain it, or 0 if that was not a separate step.
+    - `seconds`: the time taken to reach the verdict.
+    - `explanation_seconds`: the additional time taken to explain it, or 0 if that was not a separate step.
 
     An invalid verdict also has:
 
     - `explanation`: the violation in plain English.
-    - `rule`: the rule that was broken, such as "stale-read" (see `explain/rules.py`).
+    - `rule`: the kind of violation, such as "stale-read" (see `explain/rules.py`).
     - `key`: the key on which the violation happened.
-    - `first_impossible`: the first operation that no linearization can include.
-    - `prefix`: the last operations of the longest linearizable prefix, each with the state after it. `prefix_length` is
-      the length of the whole prefix.
-    - `possible_states`: states that the impossible operation could have observed. The list is exhaustive if
-      `possible_states_complete` is true.
-    - `core`: a small set of operations that is not linearizable by itself, starting from the state `core_from`. The
-      `taken_as` field of each operation says how much of the knowledge about that operation the proof needs.
+    - `first_impossible`: the first operation that cannot be linearized.
+    - `possible_states`: states that this operation could legally have seen.
+    - `possible_states_complete`: true if that list of states is exhaustive.
+    - `prefix`: the last operations that could be linearized before the violation, each with the state after it.
+    - `prefix_length`: the total number of operations that could be linearized before the violation.
+    - `core`: a minimal counterexample, which is a small set of operations that is not linearizable by itself. Each has
+      a field `taken_as`, which says what part of the operation matters (see `explain/explanation.py`).
+    - `core_from`: the state from which the counterexample starts: "the initial state" or "any state".
     - `promises`: the weaker guarantees that still held (see `sessions/guarantees.py`).
 
-    A valid verdict has a `witness` if one was requested: a linearization of each key. Models that check a history as a
-    whole list the `anomalies` that they found, and for transactions `consistency` compares these with the consistency
-    models.
+    Some verdicts have:
+
+    - `witness`: a linearization of each key, if the history is valid and one was requested.
+    - `anomalies`: the anomalies found by a model that checks all keys together, such as the transaction models.
+    - `consistency`: for transactions, which consistency models those anomalies rule out.
     """
 
     verdict: str
@@ -131,7 +134,5 @@ class Verdict(msgspec.Struct, kw_only=True):
 
 
 def worst_verdict(verdicts: Iterable[str]) -> str:
-    """Combines verdicts: invalid if any is invalid, else unknown if any is unknown, else valid (also if there are
-    none).
-    """
+    """Returns the worst of the verdicts: "invalid", then "unknown", then "valid". No verdicts give "valid"."""
     return min(verdicts, key=_WORST_FIRST.index, default=VALID)

@@ -13,16 +13,16 @@ from .models.user_model_validation import strip_undeclared_fields
 
 
 def find_linearization_error(model: Model, operations: Sequence[Op], order: Sequence[Op]) -> str:
-    """Returns the reason why `order` is not a linearization of one object's operations, or "" if it is one.
+    """Returns the reason why `order` is not a linearization of `operations`, or "" if it is one.
 
-    Every completed operation must appear exactly once, except that failed operations must not appear unless they
-    observed the state. Each operation must be legal in the state that the previous ones leave, and must not come after
-    an operation that was invoked after it returned.
+    A linearization contains every successful operation exactly once, is legal for the model, and respects real time.
     """
     # No two operations are invoked at the same position, so `op.invoked` serves as an operation's ID.
     included = {op.invoked for op in order}
     if len(included) < len(order):
         return "an operation appears twice"
+    # A failed operation belongs in the linearization only if its error reveals the state. An example is a failed cas
+    # that reports the value it found.
     allowed = {op.invoked for op in operations if op.type != FAIL or model.observes(op)}
     required = {op.invoked for op in operations if op.returned is not None} & allowed
     if required - included:

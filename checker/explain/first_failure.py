@@ -120,7 +120,7 @@ def bisect_first_non_linearizable_return(
         returns: The sorted event numbers of all completions. The result is an index into this list.
         evidence_end: A guess at the event number of the violation, or -1 if there is no guess.
         refute_prefix: Checks the history up to a given event number. Returns None if it finds no violation, and
-        otherwise a new value for `evidence_end`.
+            otherwise a new value for `evidence_end`.
     """
     low, high = 0, len(returns) - 1
     steps_back = 0

@@ -240,8 +240,8 @@ def _find_observable_states(
 ) -> PossibleStates:
     """Returns the values that the register could have held while the operation `op_index` was running.
 
-    `sweep` is a linearizability search that processes the events in order. It must have been run up to the invocation
-    of that operation, and no further.
+    `sweep` is a linearizability search that has been paused at the invocation of that operation. Each candidate value
+    is tested from there, so the earlier events need not be searched again.
     """
     encoded = register.encoded
     end = encoded.returned[op_index]

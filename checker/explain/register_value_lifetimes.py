@@ -146,6 +146,7 @@ def group_writes_with_their_reads(lifetimes: ValueLifetimes) -> list[ValueBlock]
     for state, lifetime in lifetimes.by_state.items():
         for op in lifetime.producers:
             if op.returned is None and state not in required:
+                # This update timed out and nobody saw its value, so it may never have taken effect.
                 continue
             old_state = lifetimes.effects[op.invoked].requires
             if old_state is NOTHING:

@@ -92,8 +92,8 @@ def _linearize_queue_operations(problem: Problem, matching: Matching) -> Valid |
     empty_take_gaps = find_times_for_empty_removals(problem, matching)
     if isinstance(empty_take_gaps, Invalid):
         return empty_take_gaps
-    # No element stays in the queue across a moment at which the queue is empty.
-    # So these moments divide the elements into segments, and each segment can be ordered on its own.
+    # Split the elements at each moment at which a dequeue found the queue empty. No element stays in the queue across
+    # such a moment, so each segment can be ordered on its own.
     gaps = sorted(set(empty_take_gaps.values()))
     segments: list[list[Element]] = [[] for _ in range(len(gaps) + 1)]
     for element in matching.elements:

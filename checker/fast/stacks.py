@@ -60,8 +60,8 @@ def check_stack_history(problem: Problem) -> Outcome:
     outcome = _linearize_stack_operations(problem, matching)
     if not matching.info_takes or isinstance(outcome, Valid):
         return outcome
-    # The history is invalid if no timed-out pop took effect, but such a pop may have removed any element. So check only
-    # the elements that completed pops returned. A violation among those is real in any case.
+    # The check above ignored the timed-out pops, which may have removed any element. So check again with only the
+    # elements that completed pops returned. A violation among those is real, whatever the timed-out pops did.
     outcome = _linearize_stack_operations(problem, matching.without_untaken_elements())
     if isinstance(outcome, Invalid):
         return outcome
@@ -96,6 +96,8 @@ def _guess_pop_deadlines(matching: Matching) -> dict[int, int]:
 
 def _linearize_stack_operations(problem: Problem, matching: Matching) -> Valid | Invalid:
     """Builds a linearization of a stack's history, or returns Invalid with the operations that conflict."""
+    # A pop that found the stack empty can take effect at any moment at which no element is certainly on the stack. This
+    # choice does not restrict the order of the other operations, so it is made first.
     empty_take_gaps = find_times_for_empty_removals(problem, matching)
     if isinstance(empty_take_gaps, Invalid):
         return empty_take_gaps

@@ -54,7 +54,10 @@ def has_outcomes_from_http_statuses(history: History) -> bool:
 
 
 def set_outcomes_from_http_statuses(history: History) -> History:
-    """Returns the history with the outcomes that its HTTP statuses imply, and a warning that says so."""
+    """Returns the history with each operation's outcome (ok, fail or info) derived from its HTTP status.
+
+    A warning tells the user which field was read as the status. If there is no such field, the history is unchanged.
+    """
     candidates = [name for name in _extra_field_names(history) if is_http_status_field_name(name)]
     candidates.sort(key=lambda name: _STATUS_FIELD_NAMES.index(_normalize_field_name(name)))
     for name in candidates:
@@ -90,8 +93,8 @@ def _get_extra_field(op: Op, name: str) -> Any:
 
 
 def _apply_status_field(history: History, name: str) -> History:
-    # Find the functions whose successful calls record an HTTP status. If another call of such a function has neither a
-    # status nor a result, it must have received no response.
+    # Find the kinds of operation, such as "put", that record an HTTP status when they succeed. If such an operation has
+    # neither a status nor a result, it is assumed to have received no response.
     functions_with_status = {
         op.f for op in history if http_status_to_outcome(status_code(_get_extra_field(op, name))) == OK
     }
@@ -115,7 +118,11 @@ def _apply_status_field(history: History, name: str) -> History:
 
 
 def _apply_status_to_operation(op: Op, name: str) -> Op:
-    """Corrects an operation's outcome by its status. A recorded `fail` or `info` is trusted over the status."""
+    """Returns the operation with its outcome adjusted to the HTTP status in its field `name`.
+
+    For example, an "ok" operation with status 500 becomes "info". An outcome that was recorded as "info" or "fail" is
+    kept, except that a failed read with status 404 becomes a successful read of a missing key.
+    """
     value = _get_extra_field(op, name)
     code = status_code(value)
     if normalize_cell(value) == FAIL:

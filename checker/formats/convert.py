@@ -49,13 +49,16 @@ def convert(
 ) -> Conversion:
     """Reads the history in `source` and writes it to `target`. If an error occurs, the target is left unchanged.
 
-    If the target is a symlink, the file that it points to is replaced and the link is kept. If its name contains
-    `{key}`, one file is written per key. The formats are keys of `FORMATS`. By default, the source format is detected
-    from the content, and the target format from the file name's suffix.
+    If the target's name contains `{key}`, one file is written per key. If the target is a symlink, the file that it
+    points to is replaced.
 
-    Raises `HistoryError` if the source is not a valid history, if the target format is unknown or read-only, if the
-    target is the source itself or is not a regular file, or if the target format cannot represent the history. Raises
-    `OSError` if a file cannot be read or written.
+    The formats are keys of `FORMATS`. By default, the source format is detected from the content, and the target format
+    from the file name's suffix.
+
+    Raises:
+        HistoryError: The source is not a valid history, or the target format cannot be written or cannot represent it.
+            Also raised if the target is the source itself, or is not a regular file.
+        OSError: A file cannot be read or written.
     """
     target_format = target_format or infer_format_from_filename(target)
     if target_format not in FORMATS or (write := FORMATS[target_format].write) is None:
@@ -140,7 +143,8 @@ def _split_by_key(history: History, target: str) -> dict[str, History]:
         if isinstance(key, str) and _path_for_key(target, key) not in histories:
             path = _path_for_key(target, key)
         else:
-            # The keys 7 and "7" would get the same file name. If that name is taken, the string keeps its quotes.
+            # Name the file after the key's printed form, in which strings are quoted. This keeps the string key "7"
+            # from taking the file name of an earlier integer key 7.
             path = _path_for_key(target, format_frozen_value(key))
         histories[path] = History(operations)
     return histories
