@@ -81,8 +81,8 @@ def _read_after_recovery(fixture: CheckFixture, read: str, key: str, expected: o
 def check_local_state_has_written_keys(fixture: CheckFixture, collector: FindingCollector) -> None:
     """Checks that the adapter's `local_state`, which returns one node's copy of the data, shows the written keys.
 
-    Each node gets some time to catch up. A failure is only noted, and does not fail the adapter. The reason is that an
-    adapter from before this feature may have an unrelated method of the same name.
+    Each node gets some time to catch up. A problem only adds a note to the report, and the adapter still passes. That
+    is because an older adapter may have an unrelated method called `local_state`.
     """
     keys = {key for _, key, _ in _write_sample_data(fixture)}
     operator = fixture.cluster.context.admin

@@ -24,9 +24,10 @@ from splitbrain.harness.adapters.validate_operation_results import ACCOUNTS, OPE
 
 # A work queue must redeliver an unacknowledged message within this time (see docs/workloads.md).
 REDELIVERY_TIMEOUT_SECONDS = 20.0
-# The next three constants are placeholders in the test sequences below. As an expected result, ANY_SUCCESS accepts
-# every successful result, and REFUSAL requires the store to refuse the operation. As an argument, WITHOUT_ACK makes a
-# client receive a message without acknowledging it. The strings are worded to be printed in error messages.
+# These constants are placeholders in the test sequences below. Their text appears in error messages.
+# - ANY_SUCCESS, as an expected result, accepts every successful result.
+# - REFUSAL, as an expected result, requires the store to refuse the operation.
+# - WITHOUT_ACK, as an argument, makes a client receive a queue message without acknowledging it.
 ANY_SUCCESS = "anything"
 REFUSAL = "NotDone or False"
 WITHOUT_ACK = "without acknowledgement"
@@ -150,7 +151,7 @@ def list_supported_operation_sequences(fixture: CheckFixture) -> list[Script]:
 def check_operation_results(fixture: CheckFixture, collector: FindingCollector) -> None:
     """Runs short sequences of operations without faults, and compares their results with the expected ones.
 
-    A sequence is skipped if the adapter lacks one of its methods, or if one of them is already known to be wrong.
+    A sequence is skipped if it needs a method that the adapter lacks, or a method that has already failed a check.
     """
     for script in list_supported_operation_sequences(fixture):
         if collector.has_finding_for(*[f for f, _, _ in script]):

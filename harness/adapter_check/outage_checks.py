@@ -53,7 +53,8 @@ def check_single_leader(fixture: CheckFixture, collector: FindingCollector) -> N
 
 
 def _list_roles_with_leader(fixture: CheckFixture) -> tuple[RoleLayout, ...]:
-    # The check turns off `has_leader` of the adapter as a whole, which is all that a store without roles has.
+    # While the adapter is being checked, its `has_leader` flag is switched off. A store that declares no roles (kinds
+    # of nodes) then seems to have no leader. In that case, fall back to all of its nodes.
     return fixture.topology.roles_with_leader or fixture.topology.roles
 
 
@@ -158,8 +159,8 @@ def _send_during_partition(
 ) -> list[tuple[PreparedUpdate, ClientResult]]:
     """Partitions all nodes from each other, sends test updates through each node's clients, and returns the results.
 
-    Shortly after sending, the traffic from clients to nodes is blocked as well, while responses still get through. That
-    keeps retries away from the store. So if an update takes effect, its first request was the cause.
+    Shortly after sending, further requests from the clients are blocked, while responses still get through. So no retry
+    can reach the store. If an update takes effect, its first request must have caused that.
     """
     network = fixture.network
     assert network is not None
@@ -187,9 +188,10 @@ def _send_during_partition(
 
 
 def check_restart_of_all_nodes(fixture: CheckFixture, collector: FindingCollector) -> None:
-    """Kills and restarts all nodes. If the adapter declares the store `durable`, earlier updates must survive.
+    """Kills and restarts the nodes. If the adapter declares the store `durable`, earlier updates must survive.
 
-    In a store with roles, only durable roles are killed, and of each only as many nodes as may be down at once.
+    Normally, all nodes are killed at once. An adapter that declares roles (kinds of nodes) can restrict this. Nodes
+    that would lose their data are then left running, and each role's limit on stopped nodes is respected.
     """
     updates = set_up_keys_for_test_updates(fixture, collector) if fixture.capabilities.durable else []
     fixture.run_updates_in_order([update.operation for update in updates], home=fixture.home)

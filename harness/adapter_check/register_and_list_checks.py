@@ -35,9 +35,8 @@ NO_SHARED_STATE_ADVICE = (
 NO_CACHING_ADVICE = "Send each read to the node, and do not cache responses"
 STORE_IS_STALE = "the store has lost the write or returns a stale state"
 STORE_HAS_CONCURRENCY_BUG = "the store mishandles concurrent clients"
-# While the check holds back all responses, no operation should be able to end. If one fails anyway, the check suspects
-# the adapter. CONNECTION_ERROR matches the exceptions to that rule: an overloaded store may refuse or close a
-# connection, and the client notices that even while responses are held back.
+# This pattern matches errors that mean that a connection was refused or closed. An overloaded store can cause these
+# errors even while the test blocks all of its responses. So they do not indicate a bug in the adapter.
 CONNECTION_ERROR = re.compile(r"connect-failed|broken: (Connection|BrokenPipe|RemoteDisconnected)|\w*ConnectionError")
 
 
@@ -99,13 +98,15 @@ def _report_stale_read(
 ) -> None:
     """Reports a read that keeps returning an old value.
 
-    Either the adapter caches results, or the store is stale. The store is named as a possible cause only if the read
-    really sends a request, and a second client gets the same old value from the same node.
+    Either the adapter caches results, or the store itself serves old data. The report always suggests caching as the
+    cause.
     """
     other_home = fixture.witness if home == fixture.home else fixture.home
     other_clients_value = fixture.run_or_raise(read, key, home=other_home, preferred_node=home)
     repeated_value = fixture.run_or_raise(read, key, home=home)
     store_explanation = None
+    # Name the store as a possible cause too, if a second client got the same old value from the same node. A read that
+    # sends no request at all cannot be the store's fault.
     if other_clients_value == repeated_value == stale and not fixture.sends_no_request(read, key=key, home=home):
         store_explanation = STORE_IS_STALE
     problem = (
@@ -189,7 +190,8 @@ def check_concurrent_clients(fixture: CheckFixture, collector: FindingCollector)
     """Checks that concurrent clients do not get each other's responses, as they may if the adapter shares a connection.
 
     The clients first run in one process, where they share the adapter object. If that shows a problem, the test is
-    repeated with each client in its own process. If the problem remains, the store may be its cause.
+    repeated with each client in its own process. Those clients share nothing, so a problem that remains may be the
+    store's fault.
     """
     homes_in_one_process = [fixture.home] * CONCURRENT_CLIENT_COUNT
     for read, update in collector.pairs_without_findings(fixture.read_update_pairs):
@@ -215,8 +217,8 @@ def _find_concurrency_problem(
 ) -> ConcurrencyProblem | None:
     """Runs concurrent clients that each write a key and read it back. Returns the first problem, or None.
 
-    `homes` has one node name for each client. The client runs in that node's client process, so clients with the same
-    entry share a process.
+    Each node has one process for its clients. `homes` names a node for each client, and so decides which clients share
+    a process.
     """
     keys = [fixture.new_key() for _ in homes]
     updates = [(update, key, value) for value, key in enumerate(keys, start=1)]
@@ -240,19 +242,17 @@ def _find_concurrency_problem(
 def _find_unexplained_failure(
     failures: Sequence[DelayedOperation], collector: FindingCollector
 ) -> ConcurrencyProblem | None:
-    """Looks through the failures of concurrent operations for one that suggests a bug in the adapter, and returns it.
+    """Returns a failure of concurrent operations that suggests a bug in the adapter, or None if there is none.
 
-    Two kinds of failure are suspicious:
-    - The operation failed while the network was still holding back all responses. The error then cannot be the store's
-      response, so it arose in the client.
-    - The operation timed out. Another client may have read its response from a shared connection.
-
-    For other failures, adds a note and returns None, because a busy store may reject requests ("database is locked").
+    Other failures only add a note to the report, because a busy store may reject requests ("database is locked").
     """
     problem = "fails if several clients send requests at the same time"
+    # If an operation failed while the test was blocking all responses, its error cannot have come from the store. So
+    # the error arose in the client.
     for method, result, ended_early in failures:
         if ended_early and not CONNECTION_ERROR.match(result.error or ""):
             return ConcurrencyProblem(method, f"{problem}: {result.error}")
+    # A timeout suggests that clients share a connection, and that one client has consumed another client's response.
     for method, result, _ in failures:
         if (result.error or "").startswith("timeout"):
             return ConcurrencyProblem(method, f"{problem}: {result.error}", is_timeout=True)

@@ -1,14 +1,16 @@
-"""Caches the results of the adapter check, so that each version of an adapter is checked once, before its first run.
+"""Caches the result of testing an adapter for mistakes, so that the test need not be repeated before every run.
 
-The check is repeated after a change to the adapter's file, the modules that it imports from its folder, the programs
-that start its nodes, or the check's own code. Otherwise, a cached result is reused for as many runs as possible:
+The adapter is tested again if its file changes, or a module that it imports from its folder. The same holds for the
+programs that start its nodes, and for the test's own code.
 
-| result | holds for |
+Otherwise, the result decides which later runs can skip the test:
+
+| result | runs that skip the test |
 |---|---|
-| no warnings, on several nodes | all settings and numbers of nodes; all revisions of the adapter's `repository` |
-| warnings, or a single node | all settings, with this build and this number of nodes |
-| the store crashed or did not respond | these settings, with this build and this number of nodes |
-| the adapter is wrong | nothing: the next run checks it again |
+| passed on several nodes, without warnings | runs with the same build, or with any git revision of the store |
+| passed with warnings, or on a single node | runs with the same build and number of nodes |
+| the store crashed or did not respond | runs with the same build, number of nodes and settings |
+| the adapter has a bug | none |
 
 Cached warnings are printed before each run.
 """
@@ -103,9 +105,9 @@ def _covers_all_revisions(adapter: PreparedAdapter, scope: CacheScope) -> bool:
 
 
 def _add_settings_to_warnings(result: AdapterCheckResult, settings: tuple[str, ...]) -> AdapterCheckResult:
-    """Tells the user which settings produced the cached warnings, if this run uses different settings.
+    """Appends "(seen with --set ...)" to each cached warning, if this run uses different settings.
 
-    Appends "(seen with --set ...)" to each warning, because it may not apply to this run.
+    The user then knows that the warning may not apply to this run.
     """
     if set(result.settings) == set(settings):
         return result

@@ -209,7 +209,7 @@ class AdapterCheckResult(msgspec.Struct, frozen=True):
 
 
 class ClusterCheckResult(msgspec.Struct):
-    """The findings from running a list of check steps once on one cluster, and the steps that must be repeated."""
+    """The problems that the adapter checks found on one cluster, and the checks that must be repeated."""
 
     collector: FindingCollector
     steps_run: list[str] = []
@@ -226,7 +226,11 @@ def run_adapter_check(
     steps: Sequence[CheckStep] = STEPS,
     node_count: int = DEFAULT_NODE_COUNT,
 ) -> AdapterCheckResult:
-    """Checks an adapter, and repeats the steps that find a problem. Raises `ClusterError` if the nodes do not start."""
+    """Tests an adapter on real nodes, and returns the problems found. Raises `ClusterError` if the nodes do not start.
+
+    A correct adapter may fail once on a busy machine. So a test that fails is repeated, and counts only if it fails
+    again.
+    """
     started_at = time.monotonic()
     topology = adapter.capabilities.describe_topology(number_nodes(node_count))
     node_count, worker_count = len(topology.node_ids), CLIENTS_PER_NODE * len(topology.client_nodes)
@@ -234,8 +238,8 @@ def run_adapter_check(
     start_cluster = partial(open_cluster, node_ids=topology.node_ids, workers=worker_count, say=print_message)
     pending_steps = [step for step in steps if node_count >= step.min_nodes]
     all_results: list[ClusterCheckResult] = []
-    # A problem is reported only if it occurs in two rounds of checks. `seen` holds the problems of all rounds so far,
-    # and `confirmed` holds those whose method has failed a second time. Both are keyed by the adapter method's name.
+    # An adapter method is reported as faulty only if it fails in two rounds of tests. `seen` holds the methods that
+    # have failed at least once, and `confirmed` those that have failed twice. Both map a method's name to its problem.
     seen: dict[str, AdapterFinding] = {}
     confirmed: dict[str, AdapterFinding] = {}
     is_complete = False
@@ -244,8 +248,8 @@ def run_adapter_check(
         for round_number in range(MAX_ROUNDS):
             results = _run_round(adapter, start_cluster, print_message, pending_steps, Path(folder, str(round_number)))
             all_results += results
-            # A round runs its steps on two clusters: the steps that kill or partition nodes on one, and the rest on the
-            # other. If both report the same adapter method, keep the finding from the undisturbed cluster.
+            # The tests ran on two clusters, and nodes were killed or partitioned only on the second one. If an adapter
+            # method failed on both, keep the report from the first cluster, which had no such faults.
             current = {finding.method: finding for result in results[::-1] for finding in result.collector.findings}
             confirmed |= {method: finding for method, finding in current.items() if method in seen}
             seen |= current
@@ -312,8 +316,8 @@ def _run_on_new_cluster(
     cancelled: Event,
 ) -> ClusterCheckResult:
     folder.mkdir(parents=True)
-    # Turn off the background polling of `is_leader`, by pretending that the store has no leader. The polls would use
-    # the same network links as the clients, on which the checks count and drop packets.
+    # Pretend that the store has no leader, so that the harness does not poll `is_leader` in the background. The checks
+    # count and drop packets on the clients' network links, and the polls would use those same links.
     capabilities = msgspec.structs.replace(adapter.capabilities, has_leader=False)
     try:
         cluster = start_cluster(adapter=msgspec.structs.replace(adapter, capabilities=capabilities), folder=folder)
@@ -387,8 +391,9 @@ def _run_steps(
             collector.notes.append(f"{step.description} could not be tried: {error}")
         if len(collector.findings) > earlier_finding_count:
             result.steps_to_repeat.append(step)
-        # Steps retry for `election_seconds` in case the store has no leader yet. This step has finished without killing
-        # or partitioning a node, so a leader exists now, and later steps need no such time.
+        # The first tests get `election_seconds` of extra time, because a new cluster may have no leader yet. Once a
+        # test has completed without killing or partitioning a node, there is a leader. So later tests get no extra
+        # time.
         if not step.is_disruptive:
             election_seconds = 0.0
     result.is_complete = True
@@ -398,8 +403,8 @@ def _run_steps(
 def _is_step_applicable(fixture: CheckFixture, step: CheckStep, election_seconds: float) -> bool:
     if not fixture.has_methods(*step.required_methods) or (step.needs_network_control and not fixture.network):
         return False
-    # `applies_to` may send test operations to the store, to learn which transactions it supports. Those fail while
-    # there is no leader, so retry the call.
+    # `applies_to` may send operations to the store, to learn which transactions the store supports. Those operations
+    # fail while there is no leader, so retry the call.
     return bool(_retry_until_responsive(partial(step.applies_to, fixture), fixture, election_seconds))
 
 

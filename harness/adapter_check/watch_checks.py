@@ -13,18 +13,20 @@ ADVICE = "Compare the method with its description in docs/watches.md"
 
 
 class WatchFailedError(Exception):
-    """A watch has ended with an error, which is the message."""
+    """A watch has ended with an error. The exception's message is the text of that error."""
 
 
 def check_watches(fixture: CheckFixture, collector: FindingCollector) -> None:
-    """Watches an old change, a new one, and a delete after resuming. A key without the prefix must not appear.
+    """Checks that a watch on a key prefix delivers the changes of matching keys, and no others.
 
-    A watch that fails causes only a warning, and does not keep the other steps from running. The adapter may have
-    inherited the method without ever using it, such as a subclass of etcd's adapter that adds authentication.
+    Three changes are tested: a write before the watch starts, a write during the watch, and a delete that a resumed
+    watch must deliver.
     """
     try:
         _check_changes(fixture, collector)
     except WatchFailedError as error:
+        # This is only a warning, and the other checks go on, because the adapter may never use its watch method. For
+        # example, a subclass that adds authentication to etcd's adapter inherits that method.
         problem = f"fails although there is no fault: {error}"
         collector.add_finding(WATCH_METHOD, problem, ADVICE, "the store does not serve watches")
 
@@ -40,7 +42,9 @@ def _check_changes(fixture: CheckFixture, collector: FindingCollector) -> None:
         fixture.run_or_raise("write", fixture.new_key(), fixture.new_value())
         revision = fixture.run_or_raise(f, key, value)
         if type(revision) is not int:
-            # This is no mistake unless the workload is `watch`. For example, a subclass may have replaced `write`.
+            # Only the `watch` workload needs writes and deletes to return their revision. So just add a note, and do
+            # not fail the adapter. For example, a subclass may have replaced `write` with a method that returns
+            # nothing.
             collector.notes.append(f"{f}() does not return the revision of its change, which the workload watch needs")
             return
         changes = _receive_changes(fixture, prefix, revision, resume=resume)
@@ -52,7 +56,11 @@ def _check_changes(fixture: CheckFixture, collector: FindingCollector) -> None:
 
 
 def _check_delete_of_missing_key(fixture: CheckFixture, collector: FindingCollector, prefix: str) -> None:
-    """Finds a `delete` that returns a count, or the store's current revision. A run would blame the store for that."""
+    """Checks that the adapter's `delete` does not claim to have changed anything if the key does not exist.
+
+    `delete` must return the revision of its change. If it returns another number, such as a count of deleted keys, a
+    run would expect watches to deliver that change. The run would then wrongly blame the store for losing it.
+    """
     key, last_key = f"{prefix}missing", f"{prefix}c"
     revision = fixture.run_or_raise("delete", key)
     if type(revision) is not int:
@@ -64,9 +72,10 @@ def _check_delete_of_missing_key(fixture: CheckFixture, collector: FindingCollec
 
 
 def _receive_changes(fixture: CheckFixture, prefix: str, revision: int, *, resume: bool) -> list[Any]:
-    """Returns the changes that arrive until the one at `revision` has, or until time runs out.
+    """Collects the changes that a watch delivers, until it has delivered the change at `revision` or time runs out.
 
-    Progress notifications do not end the wait. One that comes too early is a bug of the store, which a run reports.
+    Progress notifications are ignored. If the store announces `revision` before it delivers the change, that is a bug
+    in the store and not in the adapter. A real test run reports such bugs.
     """
     request = {"watcher": 0, "until": revision, "resume": resume}
     deadline = fixture.now_seconds() + REPLICATION_TIMEOUT_SECONDS
