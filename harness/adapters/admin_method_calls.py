@@ -71,16 +71,17 @@ class OperatorCalls:
             self._latest_errors.pop((method, node), None)
             self._error_detector.record_success((method, node))
         if result is None and method in self._maintenance_actions:
-            # A maintenance action may return None on success. Return True instead, because our callers treat None as a
+            # A maintenance action may return None on success. Return True instead, because callers treat None as a
             # failure.
             return True
         return result
 
     def call_or_raise(self, node: str, method: str, arguments: Sequence[Any], seconds: float) -> Any:
-        """Returns the method's result for a node. Raises `AdapterError`, with the call in its message, if it fails.
+        """Calls an adapter method for a node, and returns the result. Raises `AdapterError` if the method fails.
 
-        This is for methods that are called too rarely to wait for an error to persist. So the first exception that
-        indicates a bug, such as `TypeError`, stops the run.
+        An exception that indicates a bug in the adapter, such as `TypeError`, stops the run at once. In contrast,
+        `call` stops the run only if the error repeats. Use this method for rare calls, whose errors would not repeat
+        often enough.
         """
         try:
             return self._call_adapter(node, method, *arguments, seconds=seconds)

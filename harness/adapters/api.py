@@ -156,9 +156,10 @@ class Position:
 
 
 def readiness_check(method: Callable[[Any, Node], object]) -> Callable[[Any, Node], object]:
-    """Marks the method `ready(node)` of an adapter without roles, so that nodes count as started only if it is true.
+    """Decorates an adapter's method `ready(node)`, so that a node counts as started only once `ready` returns true.
 
-    The name alone is not enough there, because an older adapter may use it for something else.
+    Only an adapter that does not declare `roles` needs this decorator. Such an adapter may be an older one with an
+    unrelated method called `ready`, so the harness cannot rely on the name alone.
     """
     method.is_readiness_check = True  # type: ignore[attr-defined]
     return method
@@ -313,7 +314,8 @@ alias_renamed_members(System)
 class HttpResponse:
     """A node's response to `http_request`.
 
-    The response records which of its parts the adapter reads, so that the harness notices an ignored error status.
+    This object remembers whether the adapter has read the status or the body. If the adapter reads neither part of an
+    error response, the harness knows that the error was ignored.
     """
 
     def __init__(self, status: int, headers: Message | bytes, content: bytes) -> None:
@@ -439,14 +441,13 @@ def http_request(
     *,
     port: int = 0,
 ) -> HttpResponse:
-    """Sends one HTTP request over a keep-alive connection, without retries, and returns the response of any status.
+    """Sends one HTTP request over a keep-alive connection, without retries. Returns the response, whatever its status.
 
     `body` is sent as JSON unless it is bytes. `port` replaces the node's client port.
 
     Raises:
-        Unreachable: the connection failed, and the operation has sent no request before. This is a `NotDone`. It is
-            never raised in a thread that the adapter has started itself.
-        OSError, HTTPException: any other failure, after which the outcome is unknown.
+        Unreachable: connecting failed, and it is certain that the current operation has not sent anything yet.
+        OSError, HTTPException: any other failure. The operation may or may not have taken effect.
     """
     trace = _current_trace.get()
     idle_connections: dict[tuple[str, int], HttpConnection] = _thread_state.__dict__.setdefault("connections", {})

@@ -159,7 +159,7 @@ class PreparedAdapter(msgspec.Struct, frozen=True):
 
     @property
     def metadata(self) -> dict[str, Any]:
-        """The adapter's settings and the metadata that its `prepare` returned, as they are stored with the run."""
+        """The adapter's settings and the metadata from its `prepare` method, in the form that is saved with the run."""
         metadata = {}
         if self.capabilities.settings:
             metadata["settings"] = self.capabilities.settings
@@ -217,7 +217,10 @@ def get_store_specific_checks(adapter_name: str) -> StoreSpecificChecks:
 
 
 def find_missing_programs(name: str) -> dict[str, str]:
-    """Maps each program or file that a shipped adapter needs and this machine lacks to its Debian package."""
+    """Returns the programs and files that a shipped adapter needs, but that are not installed on this machine.
+
+    The result maps each missing program or file to the Debian package that provides it.
+    """
     add_sbin_to_path()
     required_packages = SHIPPED_ADAPTERS[name].required_packages
     return {program: package for program, package in required_packages.items() if not _is_installed(program)}
@@ -279,9 +282,9 @@ def compute_store_digest(
         return _hash_files(loaded.sources, deployment.compute_digest())
     if image_id:
         return _hash_files(loaded.sources, image_id)
-    # The hash of the store's sources has the form "TRACKED+UNTRACKED", for the files that git does and does not track.
-    # Use only the first part. The campaign may write its log to an untracked file in the store's repository, and that
-    # must not look like a change to the store.
+    # The hash of the store's sources has two parts, joined by "+". The first covers the files that git tracks, and the
+    # second covers untracked files. Use only the first part, because the campaign may write its log to an untracked
+    # file in the store's repository. That must not look like a change to the store.
     tracked_digest = str(loaded.settings.get("facts", {}).get("digest", "")).partition("+")[0]
     choice = msgspec.structs.replace(choice, settings={"run": "digest", "workloads": [], **loaded.settings})
     return _hash_files([*loaded.sources, *find_files_in_start_commands(choice, loaded.capabilities)], tracked_digest)
@@ -365,8 +368,8 @@ def _load_and_build(
     if explanation := explain_why_real_clusters_cannot_run():
         raise ClusterError(explanation)
     add_sbin_to_path()
-    # An adapter reads `--build` to choose a version of the store. It has nothing to choose if the option names the
-    # default build, or a container image, which the harness starts by itself. In those cases, the adapter gets "".
+    # Pass `--build` on to the adapter only if the adapter itself must select a version of the store. It gets "" for the
+    # default version. It also gets "" for a container image, because the harness starts the image.
     build = "" if is_image_build or choice.build == DEFAULT_BUILD else choice.build
     choice = msgspec.structs.replace(
         choice, build=build, libraries=install_adapter_libraries(Path(choice.file), print_message)

@@ -1,12 +1,15 @@
-"""The process that runs the adapter's code for one node: that node's clients, and calls such as `is_leader`.
+"""A helper process that runs the adapter's code for one node: the node's clients, and calls such as `is_leader`.
 
-Waking a thread costs more CPU time than most operations, so operations bypass the threads that handle everything else:
+The process talks to the harness over three kinds of channel:
 
 | channel | carries |
 |---|---|
-| standard input, a socket | the start message, calls of the adapter and their replies, and the node's state changes |
-| one pipe for each worker | requests, which the worker's own thread reads |
-| standard output | completions, which the run loop itself reads |
+| standard input (a socket) | control messages: startup, calls such as `is_leader`, replies, changes of node state |
+| one pipe for each client | the operations that the client must run |
+| standard output | the results of those operations |
+
+Operations have channels of their own to save CPU time. The thread that needs a message reads it directly, so no other
+thread has to wake up and pass it on.
 
 Anything that the adapter prints goes to standard error. The process exits when the harness closes the socket. This
 module runs in the adapter's environment, so it uses only the standard library and msgspec.
@@ -72,7 +75,7 @@ class NodeLocation(msgspec.Struct, frozen=True):
 
 
 def locate_node(topology: Topology, name: str, address: str, data_folder: str) -> NodeLocation:
-    """Returns the location of a node whose address is HOST:PORT, or HOST with the port of the node's role."""
+    """Returns a node's `NodeLocation`. If `address` has no port, the port that the adapter declares is used."""
     role = topology.role_of(name)
     host, _, port = address.partition(":")
     return NodeLocation(name, host, int(port or topology.port_of(name)), data_folder, role.name, role.serves_clients)
@@ -118,7 +121,10 @@ class StartPolling(msgspec.Struct, tag="poll"):
 
 
 class AdapterReply(msgspec.Struct, tag="reply"):
-    """The result or the error of an `AdapterCall`, or of loading the adapter if the id is START_CALL_ID."""
+    """The reply to an `AdapterCall`: its result or its error.
+
+    A reply with the id START_CALL_ID reports whether the adapter could be loaded.
+    """
 
     call_id: int
     result: Any = None
@@ -274,7 +280,7 @@ class ClientDaemon:
 
 
 def _create_nodes(locations: Sequence[NodeLocation]) -> list[Node]:
-    """Returns the nodes as adapters get them, numbered within their roles."""
+    """Creates the `Node` objects that are passed to adapter methods. The nodes of each role are numbered from 1."""
     count_by_role: Counter[str] = Counter()
     nodes = []
     for name, host, port, data, role, serves_clients in map(msgspec.structs.astuple, locations):
@@ -298,7 +304,7 @@ def _validate_environment(environment: Any, location: str) -> dict[str, str]:
 
 
 def _sort_if_set(value: Any) -> Any:
-    """Sorts a set before it is sent as a list. Otherwise, each process would order the elements by its own hashes."""
+    """Sorts a set before it is sent as a list, because equal sets can iterate in different orders in two processes."""
     return sorted(value, key=repr) if isinstance(value, set | frozenset) else value
 
 

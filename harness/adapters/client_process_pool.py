@@ -221,8 +221,8 @@ class ClientProcesses:
 
         `on_error` is called if a process dies before `close`, or if the adapter breaks the rules of the adapter API.
 
-        `watch_fd` registers a file descriptor with the thread that polls the cluster. That thread calls
-        `on_completion`.
+        `watch_fd` asks the harness's polling thread to watch a file descriptor. The results of operations arrive that
+        way, so `on_completion` is called in the polling thread.
         """
         self._processes: dict[str, ClientProcess] = {}
         self._unwatch_callbacks = []
@@ -248,7 +248,8 @@ class ClientProcesses:
     def call_adapter(self, node: str, method: str, *arguments: Any, seconds: float, **flags: bool) -> Any:
         """Calls an adapter method in the client process of `node`, and returns the result. Raises `AdapterError`.
 
-        `flags` may be `other` and `first_start`, which `AdapterCall` describes.
+        `flags` can hold two options. In an upgrade test, `other=True` calls the adapter for the other version of the
+        store. `first_start` tells the adapter whether the node is starting for the first time.
         """
         return self._processes[node].call_adapter(method, arguments, seconds, **flags)
 

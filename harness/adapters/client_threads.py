@@ -75,13 +75,15 @@ if TYPE_CHECKING:
 # A client backs off exponentially after each round in which every node has refused its operation.
 FIRST_BACKOFF_SECONDS = 0.04
 MAX_BACKOFF_SECONDS = 0.2
-# The clients of one process share a record of which nodes have just failed, and their retries skip those nodes. Without
-# it, they would retry the same nodes hundreds of times a second during an outage. The first attempt of an operation is
-# not a retry, so it never skips a node.
-# - A node that could not be connected to is skipped for UNREACHABLE_SECONDS.
-# - A node that has refused a request (`NotDone`) is skipped for REFUSAL_SECONDS, but only by operations that have
-#   already tried every node. The time is short because that node may become the leader at any moment, and some bugs
-#   show only if requests reach a new leader in its first milliseconds.
+# When a node fails a request, all clients in this process skip that node in their retries for a moment. Otherwise, they
+# would retry it hundreds of times a second during an outage. An operation's first attempt never skips a node.
+#
+# - If connecting failed, the node is skipped for UNREACHABLE_SECONDS.
+# - If the node refused the request (`NotDone`), it is skipped for REFUSAL_SECONDS. This starts to apply once an
+#   operation has tried every node.
+#
+# REFUSAL_SECONDS is short because the node may become the leader at any moment. Some bugs show only if requests reach a
+# new leader in its first milliseconds.
 UNREACHABLE_SECONDS = 0.1
 REFUSAL_SECONDS = 0.03
 GRACE_SECONDS = 0.25  # An adapter method counts as hung if it has not returned this long after its deadline.
@@ -134,7 +136,8 @@ class ClientGroup:
         self.resolve_node = lru_cache(ADDRESS_CACHE_SIZE)(self._find_node_by_address)
         self._adapter_file = Path(inspect.getfile(type(system)))
         self._unreachable_until = dict.fromkeys(self.nodes_by_name, 0.0)
-        # Reads and updates are kept apart, because a node may serve reads while it refuses updates.
+        # After a node refuses a request, retries skip it until the time stored here. Reads and updates have separate
+        # times, because a node may serve reads while it refuses updates.
         self._refuses_until = {is_read: dict.fromkeys(self.nodes_by_name, 0.0) for is_read in (False, True)}
         self._event_loop: AbstractEventLoop | None = None
         self._event_loop_lock = threading.Lock()
@@ -143,7 +146,10 @@ class ClientGroup:
         self._location_by_traceback: dict[tuple[tuple[int, int], ...], str] = {}
 
     def start_client(self, requests: Iterator[OperationRequest]) -> AdapterClient:
-        """Starts a client thread that serves `requests`. Uses the adapter's custom client class `_client`, if any."""
+        """Starts a client thread that runs the operations from `requests`.
+
+        An adapter can supply its own class for this client in the attribute `_client`.
+        """
         client_class: type[AdapterClient] = getattr(self.system, "_client", AdapterClient)
         return client_class(self, requests)
 
@@ -190,8 +196,8 @@ class ClientGroup:
         if not is_programming_error(error):
             return None
         location = locate_error(error, self._adapter_file)
-        # If the error was raised at the harness's line that calls the method, the method never started: its parameters
-        # do not fit the call. Point the user to the method's definition instead.
+        # If the traceback ends in the harness, the adapter's method never started, because its parameters do not match
+        # the call. Show the user where that method is defined, rather than a line of the harness.
         if location.startswith(CALLER_LOCATIONS):
             location = f"{locate_method(getattr(self.system, method, None))}, in {method}"
         if location not in self._logged_error_locations:
@@ -232,9 +238,10 @@ class ClientGroup:
         return {name for name, until in self._refuses_until[is_read].items() if until > now}
 
     def choose_next_node(self, failed_node: str, redirect: str | None, excluded: Collection[str]) -> str | None:
-        """Returns the node for the next attempt: the redirect's target, the last known leader, or the next in order.
+        """Chooses the node at which to retry a failed request, or returns None if no node is worth trying now.
 
-        Returns None if all nodes are excluded or have just refused a connection.
+        The first choice is the node to which the client was redirected, then the last known leader, and then the next
+        node in order. Nodes that are in `excluded`, or were just unreachable, are skipped.
         """
         if not get_member_by_any_alias(self.system, "tries_other_nodes"):
             return None
@@ -255,7 +262,7 @@ class AdapterClient:
     """
 
     def __init__(self, group: ClientGroup, requests: Iterator[OperationRequest]) -> None:
-        """Starts the client's thread, which takes its operations from the blocking iterator `requests`."""
+        """Starts the client's thread, which waits for operations from `requests` and runs them."""
         self.requests = requests
         self.overdue_at = math.inf  # At this value of time.monotonic(), the current operation is abandoned.
         self._group = group
@@ -333,8 +340,9 @@ class AdapterClient:
         prefix = self._group.prefix
         if not prefix:
             return self._run_attempts(request)
-        # Add the prefix to the operation id too. The id contains the client's name, which stores use to recognize
-        # retries and lock holders. Without the prefix, they would confuse this client with one from an earlier run.
+        # Put the run's unique prefix on both the key and the operation id. The id contains the client's name, by which
+        # a store may recognize retries and lock holders. Without the prefix, the store could confuse this client with
+        # one from an earlier run.
         prefixed = msgspec.structs.replace(request, op=prefix + request.op, key=f"{prefix}{request.key}")
         if request.f != "transact":
             return self._run_attempts(prefixed)
@@ -415,9 +423,10 @@ class AdapterClient:
         return add_responder(attempt, self._find_responder(attempt.node, address))
 
     def _find_responder(self, node_name: str, address: str) -> str | None:
-        """Returns the node that has just responded to a method, or None if that is unknown.
+        """Returns the node that really responded to the client's latest request, or None if that is unknown.
 
-        The method was called for `node_name`, and `address` is the last address that it is known to have used.
+        The client was told to use the node `node_name`, but its library may have chosen another one. `address` is the
+        last HOST:PORT that the client is known to have contacted.
         """
         group = self._group
         connection = self._connections.get(node_name)
@@ -432,7 +441,7 @@ class AdapterClient:
         if peer_address := read_peer_address(connection):
             return group.resolve_node(peer_address)
         if len(group.nodes) == 1 or not (address or get_member_by_any_alias(group.system, "tries_other_nodes")):
-            return node_name  # The client has no other node, or its session belongs to this one.
+            return node_name  # The cluster has only one node, or this client never switches to another node.
         return None
 
     def _back_off(self, seconds: float) -> None:
@@ -444,7 +453,10 @@ class AdapterClient:
     def _make_attempt(
         self, request: OperationRequest, node_name: str, timeout_seconds: float
     ) -> tuple[OperationAttempt, str | None]:
-        """Calls the adapter's method once. Returns the attempt, and the suggested leader if the node refused."""
+        """Tries an operation once at one node, by calling the adapter's method.
+
+        Returns a record of what happened. If the node refused the request, also returns the leader that it suggested.
+        """
         group = self._group
         client_name, _, operation_number = request.op.rpartition("-")
         node = copy_node(
@@ -472,7 +484,10 @@ class AdapterClient:
         return self._record_serving_node(self._attempt_from_result(request, node_name, result, timeout_seconds)), None
 
     def _make_watch_attempt(self, request: OperationRequest, node: Node) -> OperationAttempt:
-        """Takes the new events of a watcher. If its stream has failed, the next attempt resumes it at the next node."""
+        """Tries a `watch` operation once: fetches the events that the watch has received since the last call.
+
+        If the watch's stream has broken, this try fails. A retry then resumes the watch at another node.
+        """
         group = self._group
         watch_request = msgspec.convert(request.value, WatchRequest)
         begin_operation()
@@ -482,7 +497,8 @@ class AdapterClient:
             group.on_contract_violation(f"{_describe_method(group.system, request)} {error}")
             return OperationAttempt(node.name, STATUS_REJECTED, "unreadable", body={})
         except Exception as error:  # noqa: BLE001 - Every exception of the adapter becomes a failed attempt.
-            # A wait for a revision is not retried. With only the rest of its time, it could mistake delay for a stall.
+            # Do not retry a watch operation that waits for a specific revision. The retry would have only a part of the
+            # timeout left, so a watch that is merely slow could look stuck.
             status = STATUS_NO_RESPONSE if watch_request.until is None else STATUS_REJECTED
             body = group.locate_failure(error, WATCH_METHOD)
             attempt = OperationAttempt(node.name, status, describe_error(error), body=body)
@@ -492,7 +508,7 @@ class AdapterClient:
     def _make_program_attempt(
         self, program: ProgramSession, f: str, request: OperationRequest, node: Node
     ) -> tuple[OperationAttempt, str | None]:
-        """Sends an operation to the adapter's client program once. Returns the same as `_make_attempt`."""
+        """Tries an operation once, like `_make_attempt`, but through the adapter's external client program."""
         deadline = time.monotonic() + node.seconds
         begin_operation()
         try:
@@ -514,7 +530,8 @@ class AdapterClient:
             attempt = self._mark_programming_error(attempt, error, f)
         else:
             attempt = self._attempt_from_result(request, node.name, result, node.seconds)
-        # The program may have sent the request to any node, so only the program knows which one has responded.
+        # The adapter's external client program may have sent the request to any node. So rely on that program to say
+        # which node responded.
         responder = self._group.resolve_node(program.responder)
         if len(self._group.nodes) == 1:
             responder = node.name
@@ -547,7 +564,7 @@ class AdapterClient:
     def _attempt_from_result(
         self, request: OperationRequest, node_name: str, result: Any, timeout_seconds: float
     ) -> OperationAttempt:
-        """Validates the return value of an operation's method, and turns it into an attempt."""
+        """Validates the return value of an adapter method, and converts it to an `OperationAttempt` record."""
         group = self._group
         if problem := _find_ignored_http_error(request, result):
             return OperationAttempt(node_name, error=f"{_describe_method(group.system, request)} {problem}")
@@ -564,8 +581,8 @@ class AdapterClient:
             return _rejected_attempt(node_name, "cas-refused", {})
         if request.f == RECEIVE and result is not None:
             element, acknowledge = result
-            # The adapter check tests that a queue redelivers a message if its receiver dies before acknowledging it. It
-            # sets `request.value` to make this client act as that receiver.
+            # If `request.value` is set, pretend that this client dies before it can acknowledge the message. The checks
+            # of an adapter use this to test that the queue delivers the message again.
             if request.value:
                 acknowledge = _simulate_lost_client
             result = self._acknowledge_element(node_name, element, acknowledge, timeout_seconds)
@@ -616,8 +633,7 @@ class AdapterClient:
     def _get_connection(self, node: Node) -> Any:
         """Returns this client's connection to a node, and connects first if necessary.
 
-        The connection is whatever the adapter's `connect` returns, which may be just the `Node`. A `Node` carries the
-        timeout and the id of the current operation, so it is then copied with up-to-date values.
+        The connection is whatever the adapter's `connect` returns.
         """
         connection = self._connections.get(node.name)
         if connection is None:
@@ -627,6 +643,8 @@ class AdapterClient:
             self._connections[node.name] = connection
             self._connection_addresses[node.name] = last_contacted_address()
             self._contacted_addresses[node.name] = set(contacted_addresses())
+        # `connect` may have returned just a `Node`. That object still holds the timeout and the number of the operation
+        # that first connected, so return a copy with the current values.
         if isinstance(connection, Node):
             return copy_node(connection, seconds=node.seconds, operation=node.operation)
         return connection
@@ -671,7 +689,7 @@ def _refused_attempt(node_name: str, error: Exception, redirect: str | None, bod
 
 
 def _rejected_attempt(node_name: str, error: str, body: dict[str, Any]) -> OperationAttempt:
-    """Returns the record of an attempt that failed for good, such as a compare-and-set mismatch. It is not retried."""
+    """Records a request that definitely failed and must not be retried, such as a failed compare-and-set."""
     return OperationAttempt(node_name, STATUS_REJECTED, error, definite=True, body=body)
 
 
@@ -695,7 +713,7 @@ def _redirect_in_error(error: BaseException) -> str | None:
 
 
 def _probe_standby(error: BaseException, node: Node) -> str | None:
-    """After "connection refused", tells a running follower from a node that is down.
+    """After a "connection refused" error, finds out whether the node is a running follower or is down.
 
     In some stores, only the leader opens the port for clients, but every running node listens at `System.port`. If that
     port is open, returns UNNAMED_REDIRECT, which means "not the leader, try another node". Otherwise returns None.
@@ -711,7 +729,11 @@ def _method_name(request: OperationRequest) -> str:
 
 
 def _call_operation_method(system: System, request: OperationRequest, connection: Any) -> Any:
-    """Calls the adapter's method for an operation, with values (see `bind_values`) or else with strings."""
+    """Calls the adapter's method for an operation, such as `write`, and returns its result.
+
+    Arguments are normally converted to strings. Those of user-defined operations may keep their types (see
+    `bind_values`).
+    """
     method, value = getattr(system, _method_name(request)), request.value
     if call_with_values := bind_values(method, connection, request):
         return call_with_values()
@@ -743,7 +765,7 @@ def _find_ignored_http_error(request: OperationRequest, result: Any) -> str | No
 
 
 def _simulate_lost_client() -> None:
-    """Is called instead of acknowledging a queue message, to simulate a client that dies at that moment."""
+    """Simulates a client that dies before it acknowledges a queue message. It replaces the real acknowledgement."""
     raise ConnectionError
 
 
@@ -792,8 +814,8 @@ def enforce_deadlines(clients: dict[int, AdapterClient], group: ClientGroup, cal
         first_overdue_at = min(map(attrgetter("overdue_at"), clients.values()), default=math.inf)
         if first_overdue_at <= now:
             replace_overdue_clients(clients, group, now)
-        # Wake up after GRACE_SECONDS at the latest, to check on operations that started during the sleep. That is soon
-        # enough, because every operation may run for at least GRACE_SECONDS before it counts as hung.
+        # Sleep no longer than GRACE_SECONDS, because new operations may start during the sleep. None of them can become
+        # overdue sooner than that.
         deadlines = [now + GRACE_SECONDS, first_overdue_at]
         if calls is not None:
             deadlines += calls.report_overdue(now)

@@ -27,8 +27,8 @@ from splitbrain.harness.cluster import Fault
 
 OPERATOR_POLL_SECONDS = 0.05
 STATUS_TIMEOUT_SECONDS = 0.25
-# This is the timeout of one request for a leadership transfer or a membership change. The leader responds only when the
-# change is complete or abandoned, and it abandons a transfer after an election timeout.
+# The timeout of one request for a leadership transfer or a membership change. The leader responds only once it has
+# completed or abandoned the change. For a transfer, that can take a whole election timeout.
 CHANGE_TIMEOUT_SECONDS = 1.0
 # A membership change or a leadership transfer must succeed within this time, including all retries. The limit is
 # generous because a series of other faults may delay the change, and a restart takes seconds on a busy machine.
@@ -127,10 +127,10 @@ class ClusterOperator:
     def reconcile_membership(
         self, voters: Collection[str], learners: Collection[str], index: int
     ) -> dict[str, Any] | None:
-        """Takes one step towards making these nodes the voters and learners. Call it until the result is not None.
+        """Takes one step towards the given membership. Call this repeatedly until the result is not None.
 
-        The change is complete when a configuration with exactly these members is committed at a log index above
-        `index`. The result is then {"configured": that log index, "voters": the voters}.
+        The change is complete once a configuration with exactly these voters and learners is committed at a log index
+        above `index`. The result is then {"configured": that log index, "voters": the voters}.
         """
         current = self.fetch_membership()
         if current is None or not current.settled:
@@ -160,7 +160,10 @@ class ClusterOperator:
         return result is not None and result is not False
 
     def call_custom_fault(self, node: str, fault: Fault, step: CustomFaultStep, seconds: float) -> str | None:
-        """Calls a method of a custom fault, as `CustomFaultRunner.call` describes. Raises `AdapterError`."""
+        """Calls a method of a user-defined fault on a node. Raises `AdapterError` if the method fails.
+
+        `CustomFaultRunner.call` describes the result.
+        """
         method = format_custom_fault_method(fault.family, step)
         arguments = (fault.id, fault.parameters.get("seed", 0))
         result: str | None = self._call_adapter_or_raise(node, method, arguments, seconds)
@@ -190,11 +193,15 @@ class ClusterOperator:
     def find_unsupported_reason(
         self, fault_type: str, methods: Collection[str], probe: Callable[[str], bool], contract: str
     ) -> str | None:
-        """Returns why a fault type, such as membership changes, cannot be used with this store, or None if it can.
+        """Tests whether this store supports a type of fault, such as membership changes. Returns None if it does.
 
-        The fault needs two things. The adapter must implement `methods`, and the store must accept the fault's
-        requests. To test the latter, `probe` sends the leader a harmless request, and returns whether the response was
-        right. `contract` describes the right response, for the error message.
+        Otherwise, returns a message that says what is missing.
+
+        Args:
+            fault_type: the name of the fault type, for the message.
+            methods: the adapter methods that the fault needs.
+            probe: sends a harmless request to the given leader, and returns whether the response was as expected.
+            contract: a description of the expected response, for the message.
         """
         if missing := set(methods) - self._methods:
             return f"the adapter of this store has no method {' or '.join(sorted(missing))}"

@@ -16,7 +16,7 @@ import msgspec
 from splitbrain.harness.adapters.api import System
 from splitbrain.harness.adapters.roles import Role, RoleError, validate_role
 
-# The Compose file says these things, so an adapter's own values would have no effect.
+# An adapter that uses Docker Compose must not set these attributes, because its Compose file already determines them.
 REPLACED_ATTRIBUTES = ("image", "dockerfile", "packages", "run_as")
 REPLACED_ROLE_FIELDS = {"image": "image", "run_as": "user", "starts_after": "depends_on"}
 
@@ -52,7 +52,10 @@ class Compose:
 
 
 class ComposeDeclaration(msgspec.Struct, frozen=True):
-    """An adapter's `compose` and `roles` as plain data. The harness completes the roles from the Compose file."""
+    """The Docker Compose settings and the roles that an adapter declares, as plain data.
+
+    The harness later fills in further details of each role, such as its number of nodes, from the Compose file.
+    """
 
     files: tuple[str, ...]
     one_shot: tuple[str, ...]
@@ -62,15 +65,13 @@ class ComposeDeclaration(msgspec.Struct, frozen=True):
 
 
 def read_compose_declaration(system: System) -> ComposeDeclaration | None:
-    """Returns the adapter's Compose project, or None if it has none. Raises `RoleError` if the adapter is invalid.
-
-    An older adapter may use the name `compose` for something else. Such an adapter has a method `command`, or runs on
-    an external cluster.
-    """
+    """Returns the adapter's Docker Compose settings, or None if it has none. Raises `RoleError` if they are invalid."""
     has_command = type(system).command is not System.command
     is_external = system.settings.get("cluster") not in {"local", "docker"}
     if has_command or is_external:
-        # An older adapter's property must not be evaluated: it may fail at this time, or start containers.
+        # This adapter starts its nodes itself or uses an external cluster, so its attribute `compose` may be unrelated
+        # to this feature. If `compose` is a property, reading it could fail or start containers. So look the attribute
+        # up without evaluating it.
         compose = inspect.getattr_static(system, "compose", None)
     else:
         compose = getattr(system, "compose", None)

@@ -1,14 +1,16 @@
-"""Parses the consistency model that a store declares, and derives what that model guarantees for a workload.
+"""Parses the consistency model that a store declares, and decides what to check in each workload as a result.
 
-A store declares one of CONSISTENCY_MODELS, or an isolation level such as "snapshot isolation" (any name that `check
---consistency` knows).
+A store declares one of CONSISTENCY_MODELS, or a transaction isolation level such as "snapshot isolation". Any level
+that `check --consistency` accepts is allowed.
 
-Isolation levels describe transactions. To check a workload without transactions, each operation is treated as a
-transaction of one step. Stale reads are then forbidden only if the level respects real time, as "strong snapshot
-isolation" does. No level allows an acknowledged update to be lost, or a single operation to take effect in part.
+Some workloads have no transactions. Under an isolation level, each of their operations counts as a transaction with one
+step. This has two consequences:
 
-"totally available read committed" is a level that nodes can keep during a partition. At that level, real time does not
-decide which of two writes survives.
+- Stale reads are allowed, unless the level respects real time, as "strong snapshot isolation" does.
+- At every level, each operation must be atomic, and an acknowledged update must not be lost.
+
+With "totally available read committed", nodes may accept writes on both sides of a partition. An earlier write is then
+allowed to overwrite a later one.
 """
 
 from __future__ import annotations
@@ -61,7 +63,7 @@ def choose_consistency_model_to_check(store_consistency: str, workload: Workload
 
 
 def explain_why_workload_is_unsupported(workload: Workload, consistency: str) -> str | None:
-    """Returns why a workload cannot test a store with this guarantee, or None if it can."""
+    """Returns None if `workload` can check the consistency model `consistency`, or else the reason why not."""
     if consistency in CONSISTENCY_MODELS:
         return None
     allows_torn_reads = workload.name in MULTI_KEY_WORKLOADS and not consistency.endswith(SNAPSHOT_LEVEL_SUFFIXES)

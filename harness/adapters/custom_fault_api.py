@@ -19,10 +19,13 @@ MAX_EVIDENCE_LENGTH = 500
 
 
 class CustomFault:
-    """An operator action, such as resharding or a backup, that an adapter lists in `custom_faults`.
+    """The base class of user-defined faults, such as resharding or a backup. Adapters list them in `custom_faults`.
 
-    Each occurrence of the fault gets a new instance, so `do` can leave data in `self` for `evidence` and `undo`. The
-    methods run in the client process of `node`, may be `async`, and have `node.seconds` to return.
+    The harness creates a new instance each time that it injects the fault. So `do` can store data in `self` for
+    `evidence` and `undo` to use.
+
+    Each method gets the target node as `node`, and must return within `node.seconds`. It runs in the same process as
+    that node's clients, and may be `async`.
     """
 
     system: Any
@@ -40,11 +43,14 @@ class CustomFault:
         raise NotImplementedError
 
     def undo(self, node: Node, nodes: Sequence[Node]) -> Any:
-        """Reverts the action when the fault ends, even if `do` has failed halfway. It is repeated until it returns."""
+        """Reverts what `do` did. It is called when the fault ends, even if `do` has failed halfway.
+
+        If this method fails, the harness retries it for a limited time.
+        """
 
 
 class CustomFaultStep(StrEnum):
-    """The methods of `CustomFault`."""
+    """The names of the three methods that the harness calls on a user-defined fault (`CustomFault`)."""
 
     DO = "do"
     EVIDENCE = "evidence"
@@ -67,7 +73,10 @@ def is_custom_fault_method(method: str) -> bool:
 
 
 class CustomFaultRunner:
-    """Serves the harness's calls of custom faults, and keeps each fault's instance between these calls."""
+    """Runs the methods of user-defined faults when the harness asks for them.
+
+    It keeps one `CustomFault` object for each injected fault, so that `do`, `evidence` and `undo` share their state.
+    """
 
     def __init__(self, system: System, await_result: Callable[[Any, float], Any]) -> None:
         """Creates the runner. `await_result` waits for the result of an `async` method."""
@@ -76,10 +85,10 @@ class CustomFaultRunner:
         self._instances_by_fault_id: dict[str, CustomFault] = {}
 
     def call(self, method: str, node: Node, nodes: Sequence[Node], fault_id: str, seed: int) -> str | None:
-        """Calls a method such as "reshard.do", and passes on its exceptions.
+        """Calls a method of a user-defined fault, named as in "reshard.do". Exceptions other than `NotDone` propagate.
 
-        For `do`, the result is the message of `NotDone`, or None if the method has completed. For `evidence`, the
-        result is the evidence, or None if there is none.
+        For `do`, returns None on success, or the error message if the method raised `NotDone`. For `evidence`, returns
+        the text that shows that the fault has worked, or None if there is none.
         """
         name, _, step = method.partition(".")
         if step == CustomFaultStep.DO:
@@ -94,7 +103,8 @@ class CustomFaultRunner:
         classes: Mapping[str, type[CustomFault]] = self._system.custom_faults
         instance = self._instances_by_fault_id[fault_id] = classes[name]()
         instance.system = self._system
-        # Within an operation, `http_request` raises `Unreachable` if the first request cannot be sent.
+        # Treat `do` like a client operation. If its first `http_request` cannot connect, that call then raises
+        # `Unreachable`, which tells the harness that the fault has changed nothing.
         begin_operation()
         try:
             self._await_result(instance.do(node, nodes, Random(seed)), node.seconds)  # noqa: S311 - not for security

@@ -1,11 +1,10 @@
-"""Keeps adapters working that use the old names of renamed methods and attributes, such as `leads` for `is_leader`.
+"""Lets adapters keep using the old names of renamed methods and attributes.
 
-An adapter class may define either name, and the other name then becomes an alias for it. So old and new adapters can
-subclass each other, and `super()` works with both names.
+For example, `is_leader` used to be called `leads`. An adapter class may define either name, and the other name becomes
+an alias for it. So old and new adapters can subclass each other, and `super()` works with both names.
 
-There is one exception. An old adapter may define `leads`, and also have a helper of its own that happens to be called
-`is_leader`. No alias is created then. The old name leads to the right method with or without an alias, so the harness
-always looks up the old name (`get_member_by_any_alias`).
+No alias is created if an old adapter defines `leads` and also has an unrelated helper called `is_leader`. Only the old
+name is correct in every case, so the harness always looks up the old name (`get_member_by_any_alias`).
 
 The old names of classes and functions, such as `ask`, are at the end of `api.py`.
 """
@@ -42,8 +41,8 @@ CURRENT_NAMES = {earlier: current for current, earlier in EARLIER_NAMES.items()}
 class MemberAlias:
     """A descriptor that gives a second name to the method or attribute `target` of the class `owner`.
 
-    The alias looks `target` up in `owner`, not on the instance. Otherwise, a subclass that overrides `target` and calls
-    the alias through `super()` would recurse forever.
+    The alias always refers to the definition in `owner`, even if a subclass overrides `target`. Otherwise, an override
+    that calls the alias through `super()` would call itself forever.
     """
 
     def __init__(self, owner: type, target: str) -> None:
@@ -70,9 +69,9 @@ def _accept_earlier_keyword(method: Callable[..., Any], current: str, earlier: s
 
 
 def alias_renamed_members(adapter_class: type) -> None:
-    """Makes the current and the earlier name of each renamed member work on an adapter class.
+    """Adds aliases to an adapter class, so that each renamed method or attribute works under its old and new name.
 
-    Both names then refer to the definition that comes first in method resolution order, whichever name it has.
+    If several classes in the hierarchy define one of the names, the first in method resolution order wins.
     """
     for current, earlier in EARLIER_NAMES.items():
         definitions = _find_definitions(adapter_class, current)
@@ -94,7 +93,7 @@ def copy_attribute_to_alias(adapter: object, name: str, value: object) -> None:
     if current not in ATTRIBUTE_ALIASES or _has_name_conflict(type(adapter), current):
         return
     if inspect.isdatadescriptor(inspect.getattr_static(type(adapter), name, None)):
-        # The attribute is a property, and both names already use that property. So there is no value to copy.
+        # The attribute is a property, which its old name and its new name both refer to. So there is no value to copy.
         return
     other_name = EARLIER_NAMES[current] if name == current else current
     object.__setattr__(adapter, other_name, value)
@@ -128,7 +127,8 @@ def _has_name_conflict(adapter_class: type, current: str) -> bool:
     """Returns whether an adapter uses a member's current name and its earlier name for different things."""
     definitions = _find_definitions(adapter_class, current)
     if len({owner for owner, _ in definitions}) < len(definitions):
-        # One class defines both names. Nobody defines the same member twice, so they must mean different things.
+        # The same class defines both the old and the new name, such as `leads` and `is_leader`. Nobody would write the
+        # same method twice, so assume that the two are unrelated.
         return True
     defined_names = {name for _, name in definitions}
     for owner, name in definitions:
@@ -138,8 +138,8 @@ def _has_name_conflict(adapter_class: type, current: str) -> bool:
         other_name = EARLIER_NAMES[current] if name == current else current
         inherits_other_name = other_name in defined_names or (owner, name) != definitions[-1]
         if inherits_other_name and _calls_own_method(value, other_name):
-            # One method calls the other, as in `def leads(self, node): return self.is_leader(node)`. If both names
-            # referred to the same method, it would call itself forever.
+            # One of the two methods calls the other, as in `def leads(self, node): return self.is_leader(node)`. Making
+            # one name an alias for the other would cause endless recursion.
             return True
     return False
 

@@ -61,8 +61,8 @@ class PersistentErrorDetector:
         """Creates a detector that reports a method after `PERSISTENT_COUNT` errors spread over `duration_ns`."""
         self._duration_ns = duration_ns
         self._first_ns_and_error_count: dict[Hashable, tuple[int, int]] = {}
-        # For each adapter call, this dict counts the successes since its last error. A call gets an entry at its first
-        # success, so the dict also shows which calls have ever worked.
+        # Counts how often each adapter call has succeeded since its last error. A call that has never succeeded has no
+        # entry.
         self._successes_since_error: dict[Hashable, int] = {}
 
     def record_success(self, call: Hashable) -> None:
@@ -71,13 +71,13 @@ class PersistentErrorDetector:
             self._first_ns_and_error_count.pop(call, None)
 
     def record_error(self, call: Hashable, now_ns: int, *, healthy: bool = False) -> bool:
-        """Records an error such as `TypeError` in an adapter call. Returns True if the adapter should now be blamed.
+        """Records an error such as `TypeError` in an adapter call. Returns True if the adapter evidently has a bug.
 
-        That is the case after PERSISTENT_COUNT errors that span at least `duration_ns`.
-
-        `healthy` says that no fault can explain the error. Otherwise, the error is ignored if the same call has worked
-        before, because a malformed response from the store is then more likely than a bug in the adapter.
+        That is the case after PERSISTENT_COUNT errors that span at least `duration_ns`. Pass `healthy=True` if no
+        injected fault can have caused the error.
         """
+        # If this call has worked before, ignore errors that a fault may have caused. A malformed response from the
+        # store is then more likely than a bug in the adapter.
         if call in self._successes_since_error:
             if not healthy:
                 return False

@@ -123,7 +123,7 @@ class Repository(msgspec.Struct, frozen=True):
 
 
 class BuiltSources(msgspec.Struct, frozen=True):
-    """A folder with built sources, and the metadata about them that is stored with the run."""
+    """The folder in which a store was built, and metadata to save with the run, such as the git revision."""
 
     folder: Path
     metadata: dict[str, Any]
@@ -201,16 +201,17 @@ def _check_out_commit(repository: Repository, commit: str, clone: Path, print_me
     else:
         top_level = repository.run_git("rev-parse", "--show-toplevel").stdout.strip()
         repository.run_git("clone", "--quiet", "--shared", "--no-checkout", top_level, str(clone))
-    # The clone must see the user's future commits too, so point it at the user's object store. `git clone --shared`
-    # normally does that, but for a shallow repository it silently copies the objects instead.
+    # Point the cached clone at the object store of the user's clone, so that it also sees future commits. `git clone
+    # --shared` normally does that, but it silently copies the objects if the repository is shallow.
     objects = repository.folder / repository.run_git("rev-parse", "--git-path", "objects").stdout.strip()
     (clone / ".git/objects/info/alternates").write_text(f"{objects}\n")
     repository.run_git("checkout", "--quiet", "--force", "--detach", commit, folder=clone)
-    # Ignored files are not cleaned, because they are the build's cache.
+    # Keep the files that git ignores, because they hold earlier build output that speeds up the next build.
     repository.run_git("clean", "--quiet", "-ffd", folder=clone)
     if (clone / ".gitmodules").exists():
         print_message(f"fetching the submodules of revision {commit[:12]}")
-        # The URLs of submodules may be relative to the origin of the user's clone.
+        # Give the cached clone the same origin as the user's clone, because submodule URLs may be relative to the
+        # origin.
         if origin := repository.run_git("config", "remote.origin.url", check=False).stdout.strip():
             repository.run_git("config", "remote.origin.url", origin, folder=clone)
         repository.run_git("submodule", "--quiet", "update", "--init", "--recursive", folder=clone)
@@ -250,8 +251,8 @@ def _evict_old_revisions(cache: Path) -> None:
 def _hash_working_tree(repository: Repository) -> str:
     """Returns a hash of the working tree's files, or "" outside a git clone.
 
-    The result is "TRACKED" or "TRACKED+UNTRACKED". The second hash covers the names, sizes and modification times of
-    untracked files that git does not ignore.
+    If there are untracked files that git does not ignore, a "+" and a second hash are appended. The second hash covers
+    the names, sizes and modification times of those files.
     """
     tree = repository.run_git("rev-parse", "HEAD:./", check=False)
     if tree.returncode:

@@ -1,9 +1,10 @@
-"""The HTTP/1.1 connection of `http_request`. It behaves like `http.client.HTTPConnection`, but uses less CPU time.
+"""An HTTP/1.1 connection that behaves like `http.client.HTTPConnection`, but uses less CPU time.
 
-`http.client` sends the head and the body of a request separately, and parses every response's headers as an e-mail.
-Here a request is one write, and a plain response with a Content-Length is recognized by one regular expression.
-`http.client` still renders each distinct request head and parses every other response, so its checks and exceptions
-apply unchanged.
+It saves time in two ways. It sends a request's headers and body in one write instead of two. It also parses a simple
+response with one regular expression, whereas `http.client` uses Python's e-mail parser.
+
+`http.client` still formats the request headers, which are then cached, and parses all unusual responses. So this
+connection performs the same validation and raises the same exceptions.
 """
 
 from __future__ import annotations
@@ -98,8 +99,8 @@ class HttpConnection:
         return self._socket.recv(RECEIVE_BYTES)
 
     def _receive_with_quick_ack(self, timeout_seconds: float) -> bytes:
-        # Linux would delay the ACK for the first part of a response by 40 ms. A server that uses Nagle's algorithm
-        # sends the rest only after that ACK.
+        # Acknowledge received data at once. Linux would otherwise delay the ACK for the first part of a response by 40
+        # ms. A server that uses Nagle's algorithm waits for that ACK before it sends the rest.
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
         return self._receive_bytes(timeout_seconds)
 
@@ -139,7 +140,7 @@ def _open_tcp_connection(host: str, port: int, timeout_seconds: float) -> socket
 
 
 class _ResponseStream(io.RawIOBase):
-    """Yields the bytes of a response that have been received already, and then those from the socket."""
+    """A stream of an HTTP response's bytes. It first returns the bytes already received, and then reads the socket."""
 
     def __init__(self, received: bytes, receive_more: Callable[[], bytes]) -> None:
         self._receive_more = receive_more

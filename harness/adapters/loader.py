@@ -156,7 +156,7 @@ class AdapterCapabilities(msgspec.Struct, frozen=True):
     compose: ComposeDeclaration | None = None
 
     def describe_topology(self, node_ids: Sequence[str]) -> Topology:
-        """Returns the adapter's roles. An adapter without roles gets one role, which has the given nodes."""
+        """Returns the cluster's nodes, grouped by role. Without declared roles, `node_ids` form one group."""
         if self.roles:
             return Topology(self.roles)
         role = RoleLayout(
@@ -249,8 +249,8 @@ def _configure_adapter(system: System, choice: AdapterChoice) -> None:
     `elements` under those names.
     """
     adapter_class: Any = type(system)
-    # Renamed methods got aliases for their other names when the class was defined. Do that again, because the adapter's
-    # file may have attached more methods to the class afterwards.
+    # Make renamed methods available under both their old and new names. This was already done when the class was
+    # defined, but the adapter's file may have added methods to the class since then.
     alias_renamed_members(adapter_class)
     # In old adapters, the method `members` lists the cluster's nodes. Today that method is called `cluster_members`,
     # and `members` reads the elements of a set. An old adapter is recognized by having `change_members` but no
@@ -325,9 +325,8 @@ def _list_public_methods(adapter_class: type[System]) -> set[str]:
     methods = {
         CURRENT_NAMES.get(name, name)
         for name, _ in inspect.getmembers(adapter_class, callable)
-        # Skip the new names of renamed methods, such as `is_leader`. A real `is_leader` is still found through its old
-        # name `leads`, which always exists as an alias. An old adapter's unrelated helper `is_leader` must not count
-        # (see `deprecated_api_aliases.py`).
+        # Find renamed methods only by their old names, such as `leads` for `is_leader`. The old name always exists, at
+        # least as an alias. The new name is unreliable, because an old adapter may use it for an unrelated helper.
         if not name.startswith("_") and name not in EARLIER_NAMES
     }
     if _has_outdated_delete(adapter_class):
@@ -336,10 +335,10 @@ def _list_public_methods(adapter_class: type[System]) -> set[str]:
 
 
 def _has_outdated_delete(adapter_class: type[System]) -> bool:
-    """Returns whether a user's adapter overrides `write`, but inherits `delete` from an adapter in Splitbrain.
+    """Returns whether a user's adapter overrides `write`, but inherits `delete` from one of Splitbrain's own adapters.
 
-    The harness must not use that `delete`. The user's `write` may store keys in a different place, where the inherited
-    `delete` would not remove them.
+    The harness must not use the inherited `delete` then. The new `write` may store keys in a different place, where the
+    inherited `delete` would not find them.
     """
 
     def is_shipped(method: str) -> bool:
@@ -381,10 +380,10 @@ def _read_optional_declarations(system: System) -> _OptionalDeclarations:
 
 
 def _read_role_declarations(system: System, role_counts: Mapping[str, int]) -> dict[str, Any]:
-    """Reads an adapter's `roles`, and the members `faults` and `ready`, which count only if there are roles.
+    """Reads the kinds of nodes that an adapter declares in `roles`, and its related members `faults` and `ready`.
 
-    An adapter without roles may be older than these names, and may use them for something else. Its `ready`
-    counts only with the decorator `readiness_check`.
+    If an adapter has no roles, `faults` and `ready` are ignored, because an older adapter may use these names for
+    something else. The exception is a `ready` method with the decorator `readiness_check`.
     """
     adapter_name = type(system).__name__
     has_leader = "is_leader" in _list_public_methods(type(system))
@@ -393,7 +392,8 @@ def _read_role_declarations(system: System, role_counts: Mapping[str, int]) -> d
         if not compose and not (_mentions_roles(system) and declares_roles(getattr(system, "roles", None))):
             return {"has_readiness_check": _is_ready_marked_as_readiness_check(system)}
         defaults = RoleDefaults(system.port, system.run_as, system.durable, system.fails_fast, has_leader)
-        # The roles of a Compose project are laid out by the harness, once Compose has resolved the file.
+        # With Docker Compose, the nodes of each role depend on the Compose file. The harness fills them in later, after
+        # it has loaded that file.
         roles = () if compose else lay_out_roles(system.roles, role_counts, defaults)
     except RoleError as error:
         raise AdapterError(f"{adapter_name}.{error}") from error
@@ -419,7 +419,11 @@ def _is_ready_marked_as_readiness_check(system: System) -> bool:
 
 
 def _mentions_roles(system: System) -> bool:
-    """Returns whether `roles` may be read. An older adapter may have a property of that name that needs a cluster."""
+    """Returns whether it is safe to read the adapter's attribute `roles`.
+
+    An older adapter may have an unrelated property called `roles`, which fails without a running cluster. So a property
+    is read only if the adapter's source code contains "Role(".
+    """
     if not isinstance(inspect.getattr_static(system, "roles", None), property):
         return True
     sources = _list_source_files(Path(inspect.getfile(type(system))))

@@ -46,12 +46,10 @@ def locate_error(error: BaseException, adapter_file: Path) -> str:
 
 
 def find_adapter_line_of_thread(thread_id: int, adapter_file: Path) -> str:
-    """Returns the line of the adapter that a thread is executing. All threads stop for some milliseconds meanwhile.
-
-    The stacks come from `faulthandler`, which creates no objects. `sys._current_frames` would create frame objects and
-    could trigger a garbage collection. A finalizer could then let the thread run on and free its frames, which crashes
-    the interpreter.
-    """
+    """Returns the line of the adapter that a thread is executing. This pauses all threads for some milliseconds."""
+    # Get the stacks from `faulthandler`, because `sys._current_frames` can crash the interpreter. That function creates
+    # objects, so it can trigger a garbage collection. During the collection, the inspected thread may resume and free
+    # the frames that are being read.
     with os.fdopen(os.memfd_create("stacks"), "w+b") as file:
         faulthandler.dump_traceback(file)
         file.seek(0)

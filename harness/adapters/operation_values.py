@@ -1,4 +1,4 @@
-"""Passes the arguments and results of user-defined operations as values, rather than as strings.
+"""Lets user-defined operations take and return numbers, lists and dicts. Built-in operations use strings instead.
 
 This module runs in the adapter's environment, so it uses only the standard library and msgspec.
 """
@@ -17,18 +17,21 @@ import msgspec
 from splitbrain.harness.adapters.validate_operation_results import format_value, stringify_bytes_and_big_ints
 from splitbrain.harness.cluster import OperationRequest
 
-# The built-in workloads spread the arguments of these operations themselves, and pass them as strings.
+# These built-in operations have several arguments, such as the old and new value of `cas`. `client_threads.py` unpacks
+# those arguments and passes them as strings, so this module must skip them.
 BUILTIN_OPERATIONS_WITH_SEVERAL_ARGUMENTS = frozenset({"cas", "cas-pair", "transfer", "transact"})
 SIGNATURE_CACHE_SIZE = 256
 
 
 def bind_values(method: Callable[..., Any], connection: Any, request: OperationRequest) -> Callable[[], Any] | None:
-    """Returns the call of an adapter's method with values as arguments, or None if the method expects strings.
+    """Prepares a call of an adapter method, with the operation's list or dict unpacked into separate arguments.
 
-    A workload with invariants always passes values. Another workload does so if its argument is a list or a dict, and
-    the method has several parameters for it. A method with one parameter gets a string, as in earlier releases.
+    For example, the value {"amount": 5} gives `method(connection, key, amount=5)`. Returns a function that makes this
+    call. Returns None if the method expects its arguments as strings instead.
     """
     value = request.value
+    # Workloads with user-defined invariants set `passes_values`, and always get unpacked arguments. For other
+    # workloads, a method that can take the value as one argument gets a string, which older adapters rely on.
     if not request.passes_values:
         if request.f in BUILTIN_OPERATIONS_WITH_SEVERAL_ARGUMENTS or not isinstance(value, list | dict):
             return None
@@ -57,7 +60,11 @@ def _accepts_only_positions(method: Callable[..., Any]) -> bool:
 
 
 def convert_result_to_json(result: Any) -> Any:
-    """Returns a result as the history records it. Raises `TypeError` with the rest of the sentence "read() ..."."""
+    """Converts the return value of an adapter method to JSON-compatible data for the history.
+
+    Raises `TypeError` if that is impossible. The message starts with "returned ...", so that the caller can put the
+    method's name in front.
+    """
     if isinstance(result, Mapping):
         return {str(stringify_bytes_and_big_ints(key)): convert_result_to_json(value) for key, value in result.items()}
     if isinstance(result, set | frozenset):
@@ -79,7 +86,7 @@ def convert_result_to_json(result: Any) -> Any:
 
 
 def _convert_fraction(number: float | Decimal) -> Any:
-    """Converts a float, or a `Decimal` such as SQL's SUM returns, to a number that an invariant can compute with."""
+    """Converts a float or a `Decimal` (as returned by SQL's SUM) to a plain number for user-defined invariants."""
     if not math.isfinite(number):
         return str(number)  # JSON would turn NaN and infinity into null.
     if isinstance(number, Decimal) and number == int(number):

@@ -33,9 +33,10 @@ def prepare_compose_adapter(
     image_build: str | None,
     print_message: Callable[[str], None],
 ) -> tuple[AdapterCapabilities, Deployment]:
-    """Returns the capabilities with all roles, and the containers to run. Raises `UsageError` or `ClusterError`.
+    """Loads an adapter's Compose file. Returns the adapter's updated capabilities, and the containers to run.
 
-    `image_build` is the NAME of `--build image:NAME`.
+    `image_build` is the NAME from `--build image:NAME`, which is an error for such an adapter. Raises `UsageError` or
+    `ClusterError`.
     """
     if image_build:
         raise UsageError(
@@ -77,7 +78,10 @@ def prepare_compose_adapter(
 
 
 def _locate_files(declaration: ComposeDeclaration, repository: str, sources_under_test: str) -> tuple[Path, ...]:
-    """Returns the Compose files. A file of the store's repository is taken from the revision under test."""
+    """Returns the paths of the Compose files.
+
+    If a file is part of the store's git repository, its copy in the revision under test is used.
+    """
     files = []
     for file in map(Path, declaration.files):
         if repository and file.is_relative_to(repository):
@@ -94,7 +98,11 @@ def _format_variable(value: object) -> str:
 def assign_services(
     project: Project, declaration: ComposeDeclaration, role_counts: Mapping[str, int], defaults: RoleDefaults
 ) -> tuple[tuple[RoleLayout, ...], tuple[Instance, ...]]:
-    """Gives each service to a role, unless it is a one-shot service. Raises `RoleError` or `UsageError`."""
+    """Groups the services of a Compose project into roles (kinds of nodes).
+
+    Returns the roles and the containers to run. One-shot services, which run once during setup, belong to no role.
+    Raises `RoleError` or `UsageError`.
+    """
     for name in declaration.one_shot:
         require_known_name("service in `one_shot`:", name, project.services)
     one_shots = {*declaration.one_shot, *project.find_awaited_one_shots()}
@@ -140,12 +148,16 @@ def _validate_services_of_roles(project: Project, roles: Mapping[str, Role], one
 
 
 def _complete_role(project: Project, name: str, role: Role) -> Role:
-    """Adds what the Compose file knows about a role: its nodes, and whether they expect to be restarted."""
+    """Returns a copy of `role` with details from the Compose file filled in.
+
+    The details are the number or the names of the role's nodes, and whether a node may exit and expect a restart.
+    """
     services = [project.services[service] for service in role.services]
     fails_fast = role.fails_fast
     if fails_fast is None and any(service.expects_restart for service in services):
         fails_fast = True
-    # The cluster follows `depends_on`, which also orders the nodes within a role.
+    # Clear `starts_after`, because the start order comes from `depends_on` in the Compose file. Unlike `starts_after`,
+    # `depends_on` can also order the nodes within one role.
     role = dataclasses.replace(role, fails_fast=fails_fast, starts_after=())
     if len(services) == 1:
         is_sized_by_adapter = role.names or role.count != 1

@@ -15,15 +15,16 @@ def choose_random_setting_values(
 ) -> tuple[str, ...]:
     """Picks a value for each randomized setting, except those in `fixed_settings`. Returns NAME=VALUE strings.
 
-    Consecutive seeds cover all values. For example, a setting with three values takes each value once in the seeds 1 to
-    3, and once more in the seeds 4 to 6. The order is shuffled for each setting and each such block of seeds, so that
-    all combinations of values occur.
+    Runs with consecutive seeds try every value. For example, if a setting has three values, seeds 1 to 3 use each value
+    once, and so do seeds 4 to 6.
     """
     options = []
     for name, values in candidates_by_setting.items():
         if name in fixed_settings:
             continue
         block, position = divmod(seed - 1, len(values))
+        # Use a new random order for each setting and each pass through its values. Otherwise, two settings could change
+        # in step, and some combinations of their values would never occur.
         order = list(values)
         Random(f"varied/{name}/{block}").shuffle(order)  # noqa: S311 - The shuffle protects no secret.
         options.append(format_option(name, order[position]))

@@ -1,4 +1,4 @@
-"""Finds the release of its store that a shipped adapter starts: by `--set program=PATH`, or through PATH."""
+"""Finds the store's executable for a shipped adapter, either from the option `--set program=...` or on the PATH."""
 
 from __future__ import annotations
 

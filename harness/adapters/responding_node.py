@@ -1,8 +1,10 @@
-"""Finds the node that really responded to an operation, which need not be the node that the client was given.
+"""Finds out which node really responded to an operation.
 
-An adapter's `connect` may choose another node, and a client library may route each request by itself. The history's
-field `node` does not always show that, and it cannot be corrected: failure signatures are derived from it, and users
-keep lists of those. So corrections are stored in RESPONDERS_FILE, and only messages and reports use them.
+A client is told which node to use, but the adapter or its client library may pick another one. The field `node` in the
+history can then be wrong.
+
+That field must stay as it is, because the labels of failures depend on it, and users keep lists of known failures by
+label. So the true node is stored separately in RESPONDERS_FILE. Only messages and reports use that file.
 
 This module runs in the adapter's environment, so it uses only the standard library and msgspec.
 """
@@ -21,9 +23,10 @@ from splitbrain.harness.adapters.api import Node
 from splitbrain.harness.cluster import OperationAttempt
 
 RESPONDERS_FILE = "responders.jsonl"
-# A client program's attempt has this `served_by` if the program did not name a node.
+# This placeholder is recorded if an external client program does not say which node responded to its request.
 UNKNOWN_NODE = "?"
-# The correction is stored in the attempt's body, because a new field would change the hash of every simulated run.
+# The node that really responded is stored under this key in `OperationAttempt.body`. It has no field of its own,
+# because a new field would change the hash of every simulated run.
 RESPONDER_KEY = "responder"
 
 
@@ -35,21 +38,27 @@ class Responder(msgspec.Struct, frozen=True):
 
 
 def get_history_node(attempt: OperationAttempt) -> str:
-    """Returns the field `node` that the history stores for an operation's last attempt."""
+    """Returns the node name that the history records for this request, or "" if the node is unknown."""
     if attempt.served_by == UNKNOWN_NODE:
         return ""
     return attempt.served_by or attempt.node
 
 
 def add_responder(attempt: OperationAttempt, responder: str | None) -> OperationAttempt:
-    """Notes the node that responded, or None for an unknown one, unless the history names the same node."""
+    """Returns `attempt` with a record of the node that really responded. Pass None if that node is unknown.
+
+    Nothing is added if the history would already show the right node.
+    """
     if responder == get_history_node(attempt):
         return attempt
     return msgspec.structs.replace(attempt, body={**attempt.body, RESPONDER_KEY: responder or ""})
 
 
 def get_corrected_responder(attempts: Sequence[OperationAttempt]) -> str | None:
-    """Returns the node that responded ("" for an unknown one), or None if the history's `node` needs no correction."""
+    """Returns the node that really responded to an operation, if the history shows a different node for it.
+
+    Returns "" if the responding node is unknown, and None if there is nothing to correct.
+    """
     if attempts and attempts[-1].has_response and isinstance(attempts[-1].body, dict):
         return attempts[-1].body.get(RESPONDER_KEY)
     return None
@@ -58,24 +67,25 @@ def get_corrected_responder(attempts: Sequence[OperationAttempt]) -> str | None:
 def has_contacted_several_nodes(
     addresses: Collection[str], last_address: str, nodes: Sequence[Node], resolve_node: Callable[[str], str | None]
 ) -> bool:
-    """Returns whether a client library has connected to several nodes, any of which may get its next request.
-
-    Connections to another kind of port do not count: a Redis client asks a sentinel before it connects to the primary.
-    """
+    """Returns whether a client library has connected to several nodes, and so may send a request to any of them."""
     if len(addresses) < 2:
         return False
     port = last_address.rpartition(":")[2]
     node_addresses = {node.address for node in nodes}
+    # Count only connections to a node's client port, or to the port that was used last. For example, a Redis client
+    # first asks a sentinel on another port, but sends no operations there.
     candidates = [address for address in addresses if address in node_addresses or address.endswith(f":{port}")]
     return len(set(map(resolve_node, candidates))) > 1
 
 
 def read_peer_address(connection: Any) -> str:
-    """Returns the HOST:PORT at the other end of a connection that has `fileno()`, or "".
+    """Returns the HOST:PORT at the other end of a connection that has `fileno()`, or "" if it cannot be determined.
 
-    A library that is written in C, such as libpq, connects without Python's audit hooks.
+    This is needed for client libraries written in C, such as libpq. The harness normally observes connections through
+    Python's audit hooks, but C code bypasses those hooks.
     """
-    # With a default timeout, wrapping the descriptor would make the library's socket non-blocking.
+    # Give up if a default socket timeout is set. Creating a Python socket from the file descriptor would then switch it
+    # to non-blocking mode, which the client library does not expect.
     if not hasattr(type(connection), "fileno") or socket.getdefaulttimeout() is not None:
         return ""
     with suppress(Exception):  # A library may raise anything for a connection that it has closed.

@@ -15,7 +15,8 @@ from dataclasses import dataclass
 from splitbrain.harness.topology import SYMBOLIC_TARGETS, RoleLayout
 from splitbrain.harness.util.errors import UsageError, require_known_name
 
-# Names become parts of folder names, host names and `--faults`, in which commas, colons and slashes have a meaning.
+# Names of roles and nodes are restricted to these characters, because they appear in folder names, host names and the
+# `--faults` option. A comma, colon or slash would be taken for a separator there.
 NAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,49}")
 MAX_PORT = 65535
 
@@ -52,7 +53,7 @@ class Role:
 
 @dataclass(frozen=True)
 class RoleDefaults:
-    """The adapter's attributes that apply to a role unless the role says otherwise."""
+    """The default settings for each kind of node (`Role`). They come from the adapter's own attributes."""
 
     port: int
     run_as: str
@@ -62,13 +63,14 @@ class RoleDefaults:
 
 
 class RoleError(Exception):
-    """An adapter's `roles` are invalid. The message starts with the name of the attribute."""
+    """An adapter's `roles` or `compose` declaration is invalid. The message starts with the faulty attribute's name."""
 
 
 def declares_roles(value: object) -> bool:
-    """Returns whether an adapter's attribute `roles` declares roles. An older adapter may use the name otherwise.
+    """Returns whether `value`, an adapter's attribute `roles`, is a dict that contains `Role` objects.
 
-    Raises `RoleError` for a list of roles, which can only be a mistake.
+    Other values are ignored, because an older adapter may use the name `roles` for something else. But a list of `Role`
+    objects raises `RoleError`, because its author clearly meant to write a dict.
     """
     if isinstance(value, list | tuple) and any(isinstance(role, Role) for role in value):
         raise RoleError('roles is a list; it must be a dict that names each role, as in {"db": Role(port=5432)}')

@@ -22,7 +22,7 @@ IMAGE_BUILD_PREFIX = "image:"
 def parse_image_build_option(build: str, cluster: str) -> str | None:
     """Returns NAME for `--build image:NAME`, or None for other builds.
 
-    Raises `UsageError` if an image is named although the nodes do not run in containers.
+    Raises `UsageError` if the user names an image, but the nodes do not run in containers.
     """
     if not build.startswith(IMAGE_BUILD_PREFIX):
         return None
@@ -40,8 +40,8 @@ def ensure_adapter_image(
     """Returns the image of an adapter's nodes, and builds it if the Docker engine lacks it. Raises `ClusterError`."""
     adapter_folder = Path(choice.file).parent
     with contextlib.closing(connect_to_engine()) as engine:
-        # The setting `source` identifies the built-in store, and names the folder with its code. That store gets an
-        # image with this code, Python and the libraries that the code needs.
+        # Only the built-in store has the setting `source`, which is the folder with its code. Use an image that
+        # contains that code, together with Python and the required libraries.
         if source := choice.settings.get("source"):
             tag = ensure_node_image(Path(source), print_message, engine)
             return ensure_store_image(ImageRequest(image=tag), print_message, engine)

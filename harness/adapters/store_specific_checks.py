@@ -18,13 +18,13 @@ class FailedAssertion:
     """Describes a node that stopped itself because it had detected a bug in the store."""
 
     message: str  # The message is empty if the node printed no text for the assertion.
-    # `cause` names the safety property that the assertion protects, such as "state-machine-safety", or is "" if that is
-    # unknown. In the run's report, this value appears in a field called `part`.
+    # The safety property that the assertion protects, such as "state-machine-safety", or "" if unknown. The run's
+    # report stores this value in the field `part`.
     cause: str = ""
 
 
 class ExtraCheck(StrEnum):
-    """An optional check in `harness/analysis/raft/` that holds only for some stores, so a store must ask for it."""
+    """An additional check that makes sense only for some stores. It runs only for stores that enable it."""
 
     # RAFT_DISKS compares the Raft logs on the nodes' disks. It needs the built-in store's file format.
     RAFT_DISKS = "raft-disks"
@@ -58,8 +58,8 @@ class StoreSpecificChecks:
     # It is not called for a node that a fault has killed.
     classify_exit: Callable[[int | None, Sequence[str]], FailedAssertion | None] = find_assertion_in_output
     extra_checks: frozenset[ExtraCheck] = frozenset()
-    # The default workloads, faults and timeouts of a run suit the built-in store. If this is true, the harness adjusts
-    # them to what the adapter supports.
+    # Whether the harness must adjust the default workloads, faults and timeouts to what the adapter supports. Those
+    # defaults were chosen for the built-in store.
     needs_plan_fitting: bool = True
     # The harness prints this hint to the user if a newly started cluster elects no leader.
     no_leader_advice: str | None = (

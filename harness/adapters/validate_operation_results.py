@@ -14,8 +14,8 @@ from typing import Any, NamedTuple
 # These account names and the opening balance must match the bank workload in `workloads/bank.py`.
 ACCOUNTS = tuple(f"account-{number}" for number in range(5))
 OPENING_BALANCE = 100
-# If a client receives a queue message but the store does not confirm its acknowledgement, the result is recorded as
-# {UNACKNOWLEDGED: message}. `checker/models/work_queues.py` expects the same string.
+# A client acknowledges each queue message that it receives. If the store does not confirm that acknowledgement, the
+# history records {"unacknowledged": message}. `checker/models/work_queues.py` must use the same key.
 UNACKNOWLEDGED = "unacknowledged"
 MAX_FORMATTED_LENGTH = 80
 
@@ -27,7 +27,7 @@ CANONICAL_INTEGER_LIST = re.compile(f"(?:(?:{CANONICAL_INTEGER.pattern}),)*")
 
 
 class ResultRule(NamedTuple):
-    """Which return values are valid for an operation, and what to tell the author of an adapter that returns others."""
+    """A test for the return value of an adapter method, and the advice to print if a value fails that test."""
 
     is_valid: Callable[[Any], bool]
     advice: str
@@ -187,7 +187,7 @@ def normalize_value(value: Any) -> Any:
 
 
 def stringify_bytes_and_big_ints(value: Any) -> Any:
-    """Converts bytes and integers beyond 64 bits to strings, so that they can be serialized. Leaves other types."""
+    """Converts bytes, and integers that need more than 64 bits, to strings so that they can be serialized."""
     if isinstance(value, bytes):
         return value.decode(errors="replace")
     if isinstance(value, str):

@@ -1,9 +1,10 @@
 """Reads and validates an adapter's optional attributes, such as `varied`, `maintenance` and `custom_faults`.
 
-These attributes were added in a later release, so an older adapter may use the same names for something else. To keep
-it working, a name is recognized only on a class attribute of the expected type, such as a dict for `varied`. A class
-attribute of another type is ignored, and the user gets a note in case it is a mistake. A method or an instance
-attribute of that name is ignored without a note.
+An older adapter may already use these names for something else. So only a class attribute of the expected type counts,
+such as a dict for `varied`.
+
+A class attribute of another type is ignored, and the user gets a note in case it is a mistake. A method or an instance
+attribute with such a name is ignored silently.
 
 This module runs in the adapter's environment, so it uses only the standard library.
 """
@@ -140,7 +141,10 @@ def read_custom_faults(adapter: System) -> dict[str, CustomFaultDeclaration]:
 
 
 def _has_custom_faults(values_by_name: Mapping[Any, Any]) -> bool:
-    """Returns whether a dict is meant to declare custom faults, and is not an older adapter's unrelated attribute."""
+    """Returns whether a dict contains a subclass or an instance of `CustomFault`.
+
+    If it does not, the dict is probably an older adapter's unrelated attribute that is also called `custom_faults`.
+    """
     return any(
         isinstance(value, CustomFault) or (isinstance(value, type) and issubclass(value, CustomFault))
         for value in values_by_name.values()
@@ -166,7 +170,7 @@ def _validate_custom_fault_class(fault_class: type[CustomFault]) -> None:
 
 
 def read_log_patterns(adapter: System, name: str) -> list[str]:
-    """Returns the regular expressions of `log_errors` or `log_ignore`."""
+    """Validates and returns the regular expressions in the adapter's attribute `log_errors` or `log_ignore`."""
     patterns = list(_read_declaration(adapter, name) or ())
     for pattern in patterns:
         if not isinstance(pattern, str):

@@ -28,10 +28,12 @@ from splitbrain.harness.adapters.watch_api import Change, Compacted, Progress
 from splitbrain.harness.util.thread_safe_structs import prepare_for_threads
 
 FIRST_REVISION = 1
-POLL_SECONDS = 0.02  # An ordinary operation waits this long for an event.
+# A `watch` operation waits this long for a new event, unless it was told to wait for a specific revision.
+POLL_SECONDS = 0.02
 MAX_CONNECT_SECONDS = 5.0
 STREAM_LIFETIME_SECONDS = 1e9
-# An operation that waits for a revision returns after this share of its timeout, so that its result is not lost.
+# A `watch` operation that waits for a specific revision gives up after this fraction of its timeout. It can then still
+# return the events that it has received, which would be lost if the operation timed out.
 WAIT_SHARE_OF_TIMEOUT = 0.9
 
 AwaitResult = Callable[[Any, float], Any]
@@ -39,7 +41,10 @@ AwaitResult = Callable[[Any, float], Any]
 
 
 class WatchContractError(Exception):
-    """The adapter's `watch_changes` broke the rules of the API. The message continues the method's name."""
+    """The adapter's method `watch_changes` broke the rules of the API.
+
+    The message is a fragment such as "returned 5; ...". The caller puts the method's name in front of it.
+    """
 
 
 @prepare_for_threads
@@ -56,7 +61,10 @@ class WatchRequest(msgspec.Struct, frozen=True):
 
 
 class EventStream:
-    """One call of `watch_changes`. `changed` guards the mutable attributes, and is notified when they change."""
+    """The events from one call of the adapter's `watch_changes`.
+
+    The condition variable `changed` guards the mutable attributes, and is notified when they change.
+    """
 
     def __init__(self, name: str, node: Node, start: int) -> None:
         self.name = name
@@ -66,7 +74,9 @@ class EventStream:
         self.events: list[Change | Progress] = []
         self.taken_count = 0
         self.error: Exception | None = None
-        self.is_abandoned = False  # A blocked generator cannot be interrupted, so it is closed at its next event.
+        # Set to stop this stream. A blocked generator cannot be interrupted, so it is closed only when its next event
+        # arrives.
+        self.is_abandoned = False
 
     def read_to_end(self, system: Any, nodes: Sequence[Node], prefix: str, await_result: AwaitResult) -> None:
         connection = None
@@ -121,7 +131,7 @@ def _is_valid_event(event: Any) -> bool:
 
 
 class Watcher:
-    """A position in the change feed, and the stream that continues from there."""
+    """One watch on the store: the next revision that it expects, and its current stream of events."""
 
     def __init__(self) -> None:
         self.lock = threading.Lock()
@@ -140,7 +150,7 @@ class WatcherGroup:
     def __init__(
         self, system: System, nodes: Sequence[Node], home: str, key_prefix: str, await_result: AwaitResult
     ) -> None:
-        """Creates the group. `key_prefix` is the run's prefix of all keys, which the history leaves out."""
+        """Creates the group. `key_prefix` is this run's prefix for all keys. It is removed from the events' keys."""
         self._system = system
         self._nodes = nodes
         self._key_prefix = key_prefix
@@ -151,15 +161,16 @@ class WatcherGroup:
         self._newest_revision = 0
 
     def poll(self, prefix: str, request: WatchRequest, node: Node) -> tuple[str, dict[str, Any]]:
-        """Returns the node of a watcher's stream, and the new events in the format of `checker/models/watch.py`.
+        """Returns the name of the node that serves a watch, and the events that have arrived since the last call.
 
-        A watcher without a stream connects to `node`. Raises the error that has ended the stream, once all earlier
-        events have been taken.
+        The events have the format of `checker/models/watch.py`. If the watch has no open stream, it connects to `node`.
+        If the stream has failed, its remaining events are returned first, and the next call raises the error.
         """
         deadline = time.monotonic() + node.seconds * WAIT_SHARE_OF_TIMEOUT
         watcher = self._watchers.setdefault((prefix, request.watcher), Watcher())
         if request.until is not None:
-            # A node that does not respond must cause an error before the wait ends, or it would look like a stall.
+            # Give the connection a shorter timeout than the wait for the revision. An unresponsive node then causes an
+            # error, instead of looking like a watch that has stopped delivering events.
             node = replace(node, seconds=min(node.seconds / 2, MAX_CONNECT_SECONDS))
         with watcher.lock:
             if request.resume or request.jump is not None:

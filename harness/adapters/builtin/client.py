@@ -29,8 +29,9 @@ class StoreClient(AdapterClient):
         node = replace(self._group.nodes_by_name[attempt.node], seconds=attempt.time / SECOND)
         request = attempt.request
         headers = {"Idempotency-Key": request.key} if request.key else {}
-        # `http_request` raises `Unreachable` ("nothing was sent") only for the first request of an operation. This
-        # client needs that information for every request, so it declares each one to be a new operation.
+        # This client must know for each request whether it was sent at all. `http_request` reports an unsent request by
+        # raising `Unreachable`, but only for the first request after `begin_operation`. So call that before every
+        # request.
         begin_operation()
         try:
             response = http_request(node, request.method, request.path, request.content, headers)

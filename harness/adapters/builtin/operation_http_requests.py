@@ -22,8 +22,8 @@ STATE_MISMATCH_ERRORS = frozenset({"key-not-found", "conditions-failed", "cas-mi
 """These errors are regular results: the store works, but its state is not the one that the request expected."""
 READ_OPERATIONS = frozenset({"read", "peek", "elements", "members", "read-pair", "total", "contains", "balances"})
 """These operations change nothing, and therefore need no session."""
-# A stale read tells the node the highest log index that this client has seen, so that it gets no older state. The
-# read's URL contains this placeholder, which is replaced with that index when the request is sent.
+# The URL of a stale read contains this placeholder. Before sending, it is replaced with the highest log index that the
+# client has seen. The node must not respond with a state older than that index.
 HIGHEST_SEEN_INDEX = "{seen}"
 # The `pair` workload updates two keys atomically. The pair "x" is stored under the keys "x.a" and "x.b".
 PAIR_KEY_SUFFIXES = (".a", ".b")
@@ -116,9 +116,10 @@ def _cas_pair_request(pair: str, value: Any) -> HttpRequest:
 
 
 def _single_update_script(build_request: Callable[[str, Any], HttpRequest]) -> ScriptFactory:
-    """Implements an update that consists of one HTTP request and returns nothing.
+    """Returns a generator function that performs an update with a single HTTP request.
 
-    Returns a generator function that yields the request from `build_request`, and raises if the store rejects it.
+    The generator yields the request that `build_request` creates. It raises `OperationRejectedError` if the store
+    rejects that request.
     """
 
     def send_update(key: str, value: Any) -> OperationScript:
@@ -173,7 +174,7 @@ def _generate_unique_id(key: str, _value: Any) -> OperationScript:
 
 
 def _append_twice(key: str, element: Any) -> OperationScript:
-    """Sends the same append twice, as a client does that has missed the first response."""
+    """Sends the same append twice, like a client that retries because it missed the first response."""
     request = _append_request(key, element)
     yield request
     yield request
@@ -345,17 +346,18 @@ def _to_operation_attempts(attempts: Sequence[Got]) -> tuple[OperationAttempt, .
 
 
 def _has_regular_result(attempts: Sequence[Got], *, is_get: bool) -> bool:
-    """Returns whether a request got a clear response, so that the operation's next step can build on it.
+    """Returns whether a request's outcome is known, so that the operation can go on to its next request.
 
-    A success is clear. So is a failure that the stored value caused, such as a compare-and-set mismatch, unless an
-    earlier attempt of the same request may have taken effect.
+    That is the case after a success. It is usually also the case after an ordinary rejection, such as "key not found"
+    or a compare-and-set mismatch.
     """
     if not attempts:
         return False
     if attempts[-1].status == STATUS_OK:
         return True
-    # Suppose that a compare-and-set times out, and its retry reports a mismatch. The first attempt may have succeeded
-    # and caused that mismatch. So a mismatch is trusted only for a read, or if no attempt can have had an effect.
+    # Do not trust the rejection of an update if an earlier try may have taken effect. For example, a compare-and-set
+    # times out but succeeds, and its retry then reports a mismatch. Reads change nothing, so their errors can be
+    # trusted.
     return attempts[-1].error in STATE_MISMATCH_ERRORS and (is_get or all(attempt.harmless for attempt in attempts))
 
 
@@ -411,8 +413,9 @@ class StoreSession(Asker):
             if _has_regular_result(new_attempts, is_get=is_get):
                 response = attempts.pop()
             elif not is_resend:
-                # A failed request ends the operation, unless it is the second send of `append-twice`. That operation
-                # repeats a successful request on purpose, so it has succeeded whatever happens to the repetition.
+                # The request failed, so end the operation. The exception is `append-twice`, which resends a successful
+                # request on purpose. If only the resend fails, the append has still happened, so that operation
+                # succeeds.
                 return _to_operation_attempts(attempts)
 
     def _send_request(

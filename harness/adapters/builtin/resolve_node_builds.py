@@ -59,8 +59,8 @@ SIMULATOR_SOURCE_PATHS = (
     "harness/cluster.py",
     "workloads",
 )
-# To simulate an old git revision of the node, the harness starts a subprocess that imports that revision's `raftnode`
-# package. This environment variable tells the subprocess which revision it has, as "git:REV".
+# This environment variable tells a simulator subprocess which git revision of the `raftnode` package it has imported,
+# as "git:REV". The harness uses such a subprocess to simulate an old revision of the node.
 LOADED_REVISION_VARIABLE = "SPLITBRAIN_LOADED"
 FAILPOINT_ENVIRONMENT = {"RAFTNODE_POINTS": "1"}  # This variable enables the node's failpoints.
 NODE_QUERY_TIMEOUT_SECONDS = 30
@@ -74,8 +74,8 @@ class NodeBuild(msgspec.Struct, frozen=True):
     argv: tuple[str, ...]  # `argv` is the start of a node's command line on this machine. It is empty for an image.
     env: dict[str, str]
     source: Path | None  # `source` is the folder that contains raftnode/, or None for an image.
-    # These options select the build's behaviour, such as `--build bug:vote-twice`. `argv` already includes them. They
-    # are also kept separately, because a node in a container does not use `argv`.
+    # These command line options select the node's behaviour, such as `--build bug:vote-twice`. They are part of `argv`,
+    # but are also stored here because a node in a container does not use `argv`.
     node_options: tuple[str, ...]
     image: str  # This is the id of the container image, or "" if no image has been built from `source` yet.
     # `facts` is saved with each run, to record which code was tested. It holds the build's `name`, a hash of the node's
@@ -220,7 +220,8 @@ def _resolve_git_build(build_name: str, revision: str) -> NodeBuild:
     folders = repository.run_git("ls-tree", "--name-only", commit, "--", *NODE_FOLDERS).stdout.split()
     if "raftnode" not in folders:
         raise UsageError(f"revision {revision!r} ({commit[:12]}) has no Raft store: it lacks the folder raftnode/")
-    # The cache is keyed by git tree ids, so commits that have the same node share one folder.
+    # Name the cache folder after git's tree hashes instead of the commit. Commits in which the node's source code is
+    # identical then share one folder.
     tree_ids = [repository.run_git("rev-parse", f"{commit}:{folder}").stdout.strip() for folder in folders]
     source = cache_folder() / "builds" / "-".join(tree_id[:20] for tree_id in tree_ids)
     if not source.is_dir():
@@ -268,12 +269,12 @@ def hash_simulator_sources() -> str:
 
 
 def add_limits_to_command_line(build: NodeBuild, limits: Limits) -> NodeBuild:
-    """Returns a copy of the build whose command line passes `limits`, such as the snapshot interval, to the node.
+    """Returns a copy of `build` with `limits`, such as the snapshot interval, added to the node's command line.
 
-    If the build has a planted bug that needs a specific limit, the bug's value wins.
+    If the build has a planted bug that needs a specific value for a limit, that value is kept.
 
     Raises:
-        ClusterError: The node of that revision has no option --limits.
+        ClusterError: The build is a git revision whose node does not have the option --limits.
     """
     defaults = bug_limits = Limits()
     if build.name.startswith("bug:"):

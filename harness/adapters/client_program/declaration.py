@@ -1,4 +1,4 @@
-"""Defines `ClientProgram`, with which an adapter names its client.
+"""Defines `ClientProgram`, with which an adapter declares an external program that acts as the store's client.
 
 This module runs in the adapter's environment, so it uses only the standard library.
 """
@@ -59,7 +59,8 @@ class ClientProgram:
         self.arguments = arguments
 
     def __set_name__(self, adapter_class: type, _name: str) -> None:
-        # The folder is relative to the file that declares the program, even if a subclass is in another folder.
+        # Resolve the program's folder relative to the file that declares the program. A subclass of the adapter in
+        # another folder then still finds the program.
         self.folder = Path(inspect.getfile(adapter_class)).parent / self.folder
 
     def build_command_line(self, system: System, node: Node, nodes: Sequence[Node]) -> list[str]:
@@ -70,9 +71,13 @@ class ClientProgram:
         return [*self.command, *map(str, arguments)]
 
     def list_files(self) -> list[str]:
-        """Returns the files that the two commands name. If one of them changes, the adapter is checked again."""
+        """Returns the files that appear in the commands that build and start the client program.
+
+        If one of these files changes, the harness tests the adapter for mistakes again.
+        """
         paths = {os.path.normpath(self.folder / word) for word in (*self.command, *self.make)}
-        # Unlike `Path.is_file`, this function accepts a word that is too long for a file name.
+        # Use `os.path.isfile`, because `Path.is_file` raises an error if a command line argument is too long to be a
+        # file name.
         return sorted(filter(os.path.isfile, paths))
 
 

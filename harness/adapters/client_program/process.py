@@ -1,7 +1,7 @@
-"""Runs one process of a client program, and exchanges lines with it without ever blocking past a deadline.
+"""Runs an external client program, and exchanges lines of text with it without ever blocking past a deadline.
 
-The process is a child of its node's client process. So it inherits the network namespace, or the seccomp filter for
-connect(), that keeps those clients on the node's side of a partition.
+Each client belongs to one node, and must stay on that node's side of a partition. The program inherits the network
+namespace or seccomp filter that enforces this, because the process that runs the node's clients starts it.
 """
 
 from __future__ import annotations
@@ -23,7 +23,8 @@ READ_BYTES = 1 << 16
 MAX_LINE_BYTES = 1 << 26
 LOG_TAIL_BYTES = 4096
 EXIT_WAIT_SECONDS = 0.05
-# A request that goes through an HTTP proxy would bypass the partitions.
+# Remove these variables from the program's environment, because requests through an HTTP proxy would bypass the
+# partitions.
 PROXY_VARIABLES = frozenset({"http_proxy", "https_proxy", "all_proxy"})
 
 
@@ -58,14 +59,15 @@ class ProgramProcess:
         self._received = bytearray()
 
     def send(self, line: bytes) -> None:
-        """Queues a line for the program. `receive_line` writes it."""
+        """Queues a line for the program's standard input. The next call of `receive_line` actually writes it."""
         self._unsent += line
 
     def receive_line(self, deadline: float) -> bytes:
         """Returns the program's next line. Raises `TimeoutError`, `ProgramExitedError` or `ProtocolError`."""
         has_line = b"\n" in self._received
         while not has_line:
-            # A request is not written after its deadline, but a response that has already arrived is still read.
+            # Once the deadline has passed, do not send the request any more. But still read a response that has already
+            # arrived.
             remaining_seconds = max(0.0, deadline - time.monotonic())
             poll = select.poll()
             poll.register(self._stdout, select.POLLIN)
@@ -117,6 +119,7 @@ class ProgramProcess:
             os.killpg(self._process.pid, signal.SIGKILL)
         self._stdin.close()
         self._stdout.close()
-        # A large process needs some time to exit. If it needs longer than this, `subprocess` reaps it later.
+        # Wait only briefly for the killed process. A large process may take longer to exit, and `subprocess` then reaps
+        # it later.
         with suppress(subprocess.TimeoutExpired):
             self._process.wait(EXIT_WAIT_SECONDS)

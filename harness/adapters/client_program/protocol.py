@@ -1,4 +1,4 @@
-"""The messages between a client and its program. docs/clients.md is the reference.
+"""Defines the JSON messages that the harness exchanges with an external client program. See docs/clients.md.
 
 A field may be added to `Hello` or `Request` at any time. Any other change needs a new PROTOCOL_VERSION.
 """
@@ -17,7 +17,10 @@ LOGGING_ADVICE = "Its standard output is only for responses, one on each line: w
 
 
 class ProtocolError(Exception):
-    """The program wrote a line that the protocol does not allow. The message continues "the client program ..."."""
+    """The client program wrote a line that the protocol does not allow.
+
+    The message has no subject, because the caller puts "the client program" in front of it.
+    """
 
 
 class NodeDescription(msgspec.Struct):
@@ -60,7 +63,7 @@ class Request(msgspec.Struct, kw_only=True):
     lists: bool | msgspec.UnsetType = msgspec.UNSET
 
 
-# Unknown fields are errors, because a misspelled "value" would turn every read into a read of nothing.
+# Reject unknown fields. Otherwise, if a program misspelled "value", every read would seem to return null.
 @prepare_for_threads
 class Response(msgspec.Struct, forbid_unknown_fields=True):
     """The outcome of a request. Optional fields may be null, since many JSON libraries cannot leave them out."""
@@ -76,10 +79,14 @@ class Response(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def convert_argument(f: str, value: Any) -> Any:
-    """Returns the field `value` of a request. Values to store are strings, as they are for an adapter's methods."""
+    """Converts an operation's argument to the form in which it is sent to an external client program.
+
+    Values that the store must save become strings, just as they do for the methods of a Python adapter.
+    """
     if isinstance(value, dict):
         return value
-    if value is None or f == "receive":  # The argument of `receive` is an instruction for the client thread.
+    # The argument of `receive` is not sent, because it only tells the harness whether to acknowledge the message.
+    if value is None or f == "receive":
         return None
     if not isinstance(value, list | tuple):
         return str(value)

@@ -37,10 +37,11 @@ T = TypeVar("T")
 
 LOG_FOLDER = "clients"
 START_TIMEOUT_SECONDS = 20.0
-# A program has this much time beyond `timeout_ms` to report its own timeout. The time must be shorter than
-# GRACE_SECONDS of `client_threads.py`, after which the whole client is abandoned.
+# After `timeout_ms` has passed, the client program gets this much extra time to report the timeout itself. This must be
+# shorter than GRACE_SECONDS in `client_threads.py`, after which the harness abandons the whole client.
 RESPONSE_GRACE_SECONDS = 0.1
-# A program that is late is not killed at once. On a busy machine, a JVM would then do little else but start.
+# If the client program misses a deadline, wait this much longer before killing and restarting it. Otherwise, on a busy
+# machine, a slow-starting program such as a JVM would spend most of its time restarting.
 HANG_SECONDS = 1.0
 
 
@@ -49,7 +50,7 @@ class ProgramFailedError(OSError):
 
 
 class ProgramSession:
-    """One client's use of the program. All methods must be called by that client's thread."""
+    """Manages the external client program of one client. All methods must be called by that client's thread."""
 
     def __init__(
         self,
@@ -69,12 +70,16 @@ class ProgramSession:
         self._process: ProgramProcess | None = None
         self._is_ready = False
         self._started_at = 0.0
-        self._hung_at: float | None = None  # This is set while the response to a timed-out request is outstanding.
+        # After a request times out, the program is killed if it has not responded by this time. Otherwise this is None.
+        self._hung_at: float | None = None
         self._log_name = ""
         self._request_id = 0
 
     def find_operation(self, method: str) -> str | None:
-        """Returns the program's operation for an adapter method, or None if the adapter's own method is to be used."""
+        """Returns the name of the operation that the external client program runs in place of an adapter method.
+
+        Returns None if the program has no such operation, so that the adapter's Python method must be called.
+        """
         if method in self._program.operations:
             return method
         fallback = FALLBACK_METHODS.get(method)
@@ -83,9 +88,9 @@ class ProgramSession:
         return None
 
     def await_ready(self, client_name: str, deadline: float) -> None:
-        """Starts the program if necessary, and waits until it can take a request.
+        """Starts the client program if necessary, and waits until it can take a request or `deadline` passes.
 
-        A slow program goes on starting after the deadline, so that a later operation finds it ready.
+        A program that is still starting at the deadline is left running, so that a later operation can use it.
 
         Raises:
             Unreachable: the program is still starting, or is busy with an earlier request.
@@ -103,7 +108,8 @@ class ProgramSession:
         except TimeoutError:
             problem = f'has not written and flushed {{"protocol": {PROTOCOL_VERSION}}}'
             if time.monotonic() - self._started_at > START_TIMEOUT_SECONDS:
-                # The process is left running, so that all further operations report this failure, too.
+                # Do not kill the program. A restart would reset its startup timer, and later operations would report
+                # "still starting" instead of this error.
                 raise ProgramFailedError(f"the client program {problem} in {START_TIMEOUT_SECONDS:g} s") from None
             raise Unreachable(f"the client program is still starting: it {problem} yet") from None
         self._is_ready = True
@@ -121,7 +127,7 @@ class ProgramSession:
         command = self._program.build_command_line(self._system, self._home, self._nodes)
         self._log_name = f"{LOG_FOLDER}/{client_name}.log"
         try:
-            # The working directory of a client process is the run's folder.
+            # The log's path is relative to this process's working directory, which is the run's folder.
             self._process = ProgramProcess(command, self._program.folder, Path(self._log_name).absolute())
         except OSError as error:
             raise ProgramFailedError(f"the client program cannot be started: {error}") from error
@@ -131,7 +137,10 @@ class ProgramSession:
         self._process.send(encode_line(Hello(PROTOCOL_VERSION, client_name, self._home.name, nodes, settings)))
 
     def run_operation(self, f: str, request: OperationRequest, node: Node, deadline: float) -> Any:
-        """Sends an operation after `await_ready`. Returns and raises what an adapter's method `f` would."""
+        """Runs the operation `f` in the external client program. Call `await_ready` first.
+
+        Returns the result or raises an exception such as `NotDone`, just like a method of a Python adapter.
+        """
         value = request.value if request.passes_values else convert_argument(f, request.value)
         message = Request(
             f=f, key=request.key, value=value, node=node.name, address=node.address, operation=node.operation

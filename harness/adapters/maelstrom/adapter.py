@@ -113,7 +113,10 @@ class Maelstrom(System):
         return [sys.executable, "-I", "-S", RELAY, json.dumps(relay_settings)]
 
     def begin(self, nodes: Sequence[Node]) -> None:
-        """Sends a test request, and raises `AdapterError` if the program responds that it lacks this workload."""
+        """Checks that the Maelstrom program supports the selected workload, by sending it one harmless request.
+
+        Raises `AdapterError` if the program responds with the error "not supported".
+        """
         workload, *other_workloads = self.settings["workloads"]
         if other_workloads or workload not in WORKLOADS:
             choices = ", ".join(WORKLOADS)

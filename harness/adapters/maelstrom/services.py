@@ -66,10 +66,8 @@ def _error_body(code: int, text: str) -> Body:
 class SequentialKv:
     """Implements Maelstrom's sequentially consistent key-value service, `seq-kv`.
 
-    The service returns stale data on purpose. It keeps the last `state_count` versions of its data, and runs each
-    request against a random one, but never an older one than the same client has already seen. If the request would
-    change that version, it runs against the newest version instead. A write of the value that the random version
-    already holds changes nothing, so it is not applied to the newest version.
+    The service returns stale data on purpose. It keeps the last `state_count` versions of its data, and serves each
+    read from a random one. A client never gets an older version than it has already seen.
 
     With a `state_count` of 1, the service is linearizable (`lin-kv`).
     """
@@ -85,8 +83,9 @@ class SequentialKv:
         version = self._rng.randint(oldest_version, self._newest_version)
         old_state = self._states[version - self._newest_version - 1]
         new_state, response = apply_kv_request(old_state, request)
-        # The request was tried on a random, possibly old version of the data. If it changed that version, it is an
-        # update. Updates must build on the newest version, so run it again there.
+        # The request has just run on a random, possibly old version of the data. If the request changed the data, run
+        # it again on the newest version, because updates must not be based on old data. A write of the value that the
+        # random version already holds changes nothing, so it never reaches the newest version.
         if new_state != old_state:
             new_state, response = apply_kv_request(self._states[-1], request)
             if new_state != self._states[-1]:
@@ -131,7 +130,10 @@ def make_timestamp_oracle() -> Service:
 
 
 class Services:
-    """Serves all services at one Unix socket for each node, one request at a time, until this process exits."""
+    """Runs Maelstrom's services, such as `lin-kv`, until this process exits.
+
+    Each node reaches the services through its own Unix socket. Requests are handled one at a time.
+    """
 
     def __init__(self, paths: Sequence[Path], seed: int, message_log: MessageLog) -> None:
         rng = Random(f"{seed}/services")  # noqa: S311 - The random numbers protect no secret.

@@ -21,8 +21,8 @@ from splitbrain.harness.adapters.watch_api import Change, Compacted, Progress, h
 PEER_PORT = 2380
 TRIES = 100  # An append makes at most this many attempts if other clients keep changing the list.
 LEASE_SECONDS = 2
-# Operations that use etcd's lock get this long timeout. A client must not give up while a fault pauses its node,
-# because the test is about what happens when it continues after its lease has expired.
+# Operations that use etcd's lock get this long timeout, so that a client outlasts a pause of its node. The test needs
+# the client to carry on with its update after the lock's lease has expired.
 LOCK_SECONDS = 10.0
 DEFAULTS: Mapping[str, Any] = {
     "program": "etcd",
@@ -76,8 +76,9 @@ def parse_watch_responses(lines: Iterable[bytes]) -> Iterator[Change | Progress]
         for event in result.get("events", ()):
             value = None if event.get("type") == "DELETE" else b64decode(event["kv"].get("value", ""))
             yield Change(int(event["kv"]["mod_revision"]), b64decode(event["kv"]["key"]), value)
-        # A requested progress notification can overtake the response `created`, and with it the watch's first events.
-        # etcd's own client applies such a notification only to the watches that etcd has already confirmed.
+        # Ignore progress notifications until etcd has confirmed the watch with `created`, as etcd's own client does. An
+        # earlier notification can arrive ahead of the watch's first events, and would wrongly claim that they were
+        # delivered.
         if is_created and not result.get("events"):
             yield Progress(int(result["header"]["revision"]))
         is_created = is_created or "created" in result
@@ -221,7 +222,10 @@ class Etcd(System):
         return True
 
     def swap(self, node: Node, key: str, met: Mapping[str, str], value: str) -> bool:
-        """Writes `value` in a transaction if the key passes the etcd comparison `met`. Returns whether it did."""
+        """Writes `value` to the key if a condition holds, and returns whether the write happened.
+
+        `met` is the condition, given as the fields of a `compare` clause in an etcd transaction.
+        """
         compare = {"key": to_base64(key), "result": "EQUAL", **met}
         put = {"requestPut": {"key": to_base64(key), "value": to_base64(value)}}
         return bool(self.call(node, "kv/txn", {"compare": [compare], "success": [put]}).get("succeeded"))

@@ -29,10 +29,12 @@ JOIN_SECONDS = 90
 SYNCED = "4"  # This value of `wsrep_local_state` means that a node has caught up with the cluster.
 
 # This script starts a node.
-# Normally, one Galera node starts first, and the others copy its data. To avoid those copies, the first start gives
-# every node the same empty database, and state files that list all nodes as members. To Galera, that looks like an
-# existing cluster that is restarting after all its nodes have crashed.
-# After a kill, the script asks InnoDB for the last replicated transaction, and passes it to the server, as Debian's
+#
+# Normally, one Galera node starts first, and the others copy its data. The script avoids that copying. At the first
+# start, it gives every node the same empty database, and state files that list all nodes as members. Galera then
+# behaves as if an existing cluster were restarting after a crash.
+#
+# On later starts, the script asks InnoDB for the last replicated transaction and passes it to the server, as Debian's
 # service does.
 START = r"""
 server="mariadbd --defaults-file=$PWD/my.cnf"
@@ -47,8 +49,7 @@ position=$($server --wsrep-recover --log-error=$PWD/recovery.log
 exec $server ${position:+--wsrep-start-position=$position}
 """
 # This SQL lets clients log in as root from any address. The option `skip-grant-tables` would be simpler, but it breaks
-# mariabackup. Galera needs that tool to copy the database to a node that has fallen far behind, so such a node could
-# never rejoin.
+# mariabackup. Without that tool, a node that has fallen far behind could not copy the database and rejoin.
 USERS = "flush privileges;\ncreate user root@'%';\ngrant all on *.* to root@'%';\n"
 STATE = "# GALERA saved state\nversion: 2.1\nuuid: {}\nseqno: 0\nsafe_to_bootstrap: 0\n"
 VIEW = "my_uuid: {}\n#vwbeg\nview_id: 3 {} 1\nbootstrap: 0\n{}#vwend\n"
@@ -57,7 +58,7 @@ VIEW = "my_uuid: {}\n#vwbeg\nview_id: 3 {} 1\nbootstrap: 0\n{}#vwend\n"
 def uuid(number: int) -> str:
     """Returns a made-up UUID that is derived from `number`.
 
-    Galera's log abbreviates a node's UUID to its first field, so that field contains the number too.
+    The number also appears in the UUID's first field, because Galera's log shows only that field.
     """
     return f"5b6c{number:04}-0000-11ee-8000-{number:012}"
 
@@ -72,9 +73,12 @@ class MariaDB(System):
     port = 3306
     packages = ("mariadb-server", "mariadb-backup", "galera-4", "socat")
     time_scale = 5.0  # Galera considers a silent node dead after five seconds.
-    # Galera aborts a joining node on purpose if its donor leaves, and MariaDB's systemd unit restarts the node. Such an
-    # abort bypasses the server's signal handler, so the handler's message still reveals crashes and failed assertions.
-    # A node also gives up on purpose if its data differs from that of the others, which must not be excused.
+    # Allow nodes to exit by themselves. Galera deliberately aborts a joining node if the node that it copies from
+    # leaves, and MariaDB's systemd unit then restarts it.
+    #
+    # `log_errors` still catches two real problems:
+    # - A crash or a failed assertion logs "got signal". A deliberate abort does not.
+    # - A node whose data differs from that of the others logs "Inconsistency detected" and gives up.
     fails_fast = True
     log_errors: Sequence[str] = (r"\[ERROR\] \S+ got signal \d+", r"\[ERROR\] WSREP: Inconsistency detected")
     settings: Mapping[str, Any] = {
@@ -150,10 +154,11 @@ class MariaDB(System):
 
     @readiness_check
     def ready(self, node: Node) -> bool:
-        """Returns whether the node has caught up.
+        """Returns whether the node has caught up with the cluster.
 
-        A joining node opens its port earlier. If it counted as recovered then, `crash:minority` could go on to kill the
-        last node that has all the data, and Galera would need an operator.
+        An open port is not enough, because a joining node opens its port before it has the data. If the node counted as
+        recovered too early, the next fault could kill the last node that has all the data. Galera would then need
+        manual recovery.
         """
         with self.connect(node, ()) as client:
             _, row = self.run(client, "show status where variable_name = 'wsrep_local_state'")

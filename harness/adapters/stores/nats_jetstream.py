@@ -139,7 +139,7 @@ async def consume_in_order(connection: Client, stream: str, subject: str, start:
         if "Status" not in headers:
             received_count += 1
             sent_count = message.metadata.sequence.consumer
-        else:  # This is a heartbeat, or a request of the flow control.
+        else:  # This is a heartbeat or a flow control message, not data.
             sent_count = int(headers.get("Nats-Last-Consumer", received_count))
             if reply := message.reply or headers.get("Nats-Consumer-Stalled"):
                 await connection.publish(reply)
@@ -197,9 +197,8 @@ class Nats(System):
             # Faults are normally lengthened to outlast NATS's slow leader elections. A single node holds no elections,
             # so its faults keep their usual length.
             self.time_scale = 1.0
-            # Use a longer client timeout. With one node, all clients run in one process, so on a busy machine they
-            # would often exceed a short timeout and reconnect. Giving up early gains nothing, as there is no other node
-            # to try.
+            # Use a longer client timeout. With a single node, all clients share one process, which slows them down on a
+            # busy machine. A short timeout would only cause needless reconnects, because there is no other node to try.
             self.client_timeout_seconds = 3.0
         return resolve_program(self.settings)
 
@@ -284,7 +283,10 @@ class Nats(System):
 
 
 class NatsKv(Nats):
-    """Stores each register under a key of the bucket. `cas` is an update that names the revision that it replaces."""
+    """Stores each register under a key in a NATS key-value bucket.
+
+    `cas` reads the key, compares its value, and then writes on condition that the key's revision has not changed.
+    """
 
     settings: Mapping[str, Any] = {**Nats.settings, "reads": ("leader", "any"), "history": 1}
     stream_name = "KV_splitbrain"
@@ -345,10 +347,11 @@ class NatsStream(Nats):
 
     @cached_property
     def last_starts(self) -> dict[str, list[int]]:
-        """For each list, the sequence numbers from which the last read asked NATS for "the next message".
+        """A cache that speeds up reading lists. For each list, it holds the sequence numbers of earlier lookups.
 
-        NATS returns one message for each request, and the response determines the next request. With these cached
-        numbers, the next read can send all those requests at once instead of one after another.
+        A list is read one message at a time, by asking NATS for the first message at or after a sequence number. Each
+        lookup normally has to wait for the previous response. With the numbers cached, a read can send all lookups at
+        once.
         """
         return {}
 

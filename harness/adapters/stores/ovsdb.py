@@ -60,7 +60,7 @@ class OvsdbConnection:
                 raise NotDone(result["error"], final=True)
 
     def says(self, what: str) -> bool:
-        """Returns whether the server considers itself "leader", or "connected" to a majority. `what` selects which."""
+        """Returns a boolean status field of the server. `what` is "leader", or "connected" (to a majority)."""
         rows = self.select("_Server", table="Database", where=[["name", "==", "Test"]], columns=[what])
         return any(row[what] for row in rows)
 
@@ -74,9 +74,10 @@ class OvsdbConnection:
 
 
 class Ovsdb(System):
-    """OVSDB documents that updates are linearizable, and that reads at the leader "always yield fresh results".
+    """The adapter for clustered OVSDB, which is checked for linearizability.
 
-    The source is ovsdb(7), "Understanding Cluster Consistency".
+    According to ovsdb(7), "Understanding Cluster Consistency", updates are linearizable, and reads at the leader
+    "always yield fresh results".
     """
 
     port = 6641
@@ -105,7 +106,8 @@ class Ovsdb(System):
             time.sleep(0.1)
 
     def has_joined(self, node: Node) -> bool:
-        # An OSError here only means "not yet": a server drops its client connections at the moment when it joins.
+        # Treat a connection error as "has not joined yet". A server drops its client connections at the moment when it
+        # joins the cluster.
         with suppress(OSError), closing(OvsdbConnection(node)) as client:
             return client.says("connected")
         return False

@@ -25,14 +25,15 @@ from splitbrain.harness.adapters.stores.etcd import Etcd
 
 REST_PORT = 8008
 SUPERUSER = "postgres"
-# While no synchronous standby responds, each commit waits and keeps its connection, even after the client has given up.
-# Clients that were superusers would then also take the reserved connections. But a diverged standby needs one of those
-# for pg_rewind before it can replicate again, so the cluster would never recover.
+# Clients log in as this ordinary user, so that they cannot use up the connections that are reserved for superusers.
+# While no synchronous standby responds, each commit blocks and holds its connection, so all other connections fill up.
+# A diverged standby then needs a reserved connection to run pg_rewind. Without one, the cluster would never recover.
 CLIENT_USER = "client"
-# The reserve is large because each connection attempt of a client holds a slot until the server has rejected it.
+# Reserve many connections for superusers. Even a client that is about to be rejected briefly occupies a connection
+# slot, so clients could exhaust a small reserve.
 CONNECTION_LIMITS = {"max_connections": 260, "superuser_reserved_connections": 60}
-# Debian leaves PostgreSQL's programs out of PATH. Users may have linked only some of them into PATH, so the link is
-# followed to the folder that has them all.
+# This script finds PostgreSQL's programs, which Debian leaves out of PATH. If `initdb` in PATH is a symbolic link, the
+# script follows it to the folder that has the other programs too.
 FIND_POSTGRESQL = """
 initdb=$(command -v initdb) || PATH=$(ls -d /usr/lib/postgresql/*/bin | tail -n 1):$PATH
 if [ -L "$initdb" ]; then PATH=$(dirname "$(readlink -f "$initdb")"):$PATH; fi

@@ -38,10 +38,11 @@ ls "$(dirname "$(readlink -f "$server")")/../plugins" | sed -n 's/^rabbit_common
 
 
 class RabbitMQ(System):
-    """A confirmed message "should not be lost" unless a majority of the queue's nodes is permanently unavailable.
+    """The adapter for RabbitMQ's quorum queues.
 
-    The source is rabbitmq.com/docs/quorum-queues, "Data Safety". A message is delivered again if the client that
-    received it is lost.
+    RabbitMQ promises that a confirmed message "should not be lost" unless a majority of the queue's nodes is
+    permanently unavailable (rabbitmq.com/docs/quorum-queues, "Data Safety"). If a client disconnects before it
+    acknowledges a message, the message is delivered again.
     """
 
     port = 5672

@@ -39,7 +39,8 @@ FLAGS = (
 )
 SESSION_SECONDS = 4.0
 PROBE_INTERVAL_SECONDS = 0.1
-PROBE_LOCKS: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)  # Each server's address has one lock.
+# There is one lock for each server address, so that only one client at a time polls that server's status.
+PROBE_LOCKS: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
 # `cas` must notice if a register was deleted and recreated, so the adapter counts deletions. Each deletion of a key
 # also writes to the znode /deletions/KEY, whose version number therefore is the count.
 DELETIONS = "/deletions"
@@ -53,10 +54,11 @@ DEFAULTS: Mapping[str, Any] = {
     # With -1, the leader always sends a snapshot.
     "snapshot_size_factor": 0.33,
     "snapshot_compression": ("none", "gz"),
-    # If `purge_hours` is above 0, ZooKeeper deletes all but the three newest snapshots, and the logs of the deleted
-    # ones. It does so periodically and at each start.
-    # Runs never turn this on at random, because it can lose data. ZooKeeper does not fsync its periodic snapshots. With
-    # a small `snap_count`, all three remaining ones may be so recent that a power cut destroys them.
+    # If `purge_hours` is above 0, ZooKeeper keeps only its three newest snapshots, and deletes older snapshots and
+    # logs. It does so periodically and at each start.
+    #
+    # This can lose data, so the setting is never chosen at random. ZooKeeper does not fsync its periodic snapshots. If
+    # snapshots are frequent (a small `snap_count`), one power cut can destroy all three.
     "purge_hours": 0,
 }
 CONFIG_KEYS = {
@@ -111,7 +113,7 @@ def await_quorum(node: Node, deadline: float) -> None:
 
 
 def commit(transaction: TransactionRequest) -> None:
-    """Raises the error that made a transaction fail, which kazoo returns among the results."""
+    """Commits a transaction, and raises its error if it fails. kazoo only returns such errors among the results."""
     for result in transaction.commit():
         if isinstance(result, Exception) and not isinstance(result, RolledBackError):
             raise result
@@ -247,7 +249,8 @@ class ZooKeeper(System):
         adapter also counts each register's deletions, and the write requires that this count is unchanged too.
         """
         try:
-            client.sync(f"/{key}")  # Without a sync, a lagging server could report a false mismatch.
+            # Sync first. Otherwise, a lagging server could return an old value, and the comparison would wrongly fail.
+            client.sync(f"/{key}")
             deletions = count_deletions(client, key)
             current, state = client.get(f"/{key}")
             if current.decode() != expected:
