@@ -1,12 +1,12 @@
-"""Adapts the fault schedule of a run to the speed of the store: delays new faults, and prolongs active ones.
+"""Adapts the timing of faults to the speed of the store, by delaying new faults and prolonging active ones.
 
-A fault that removes the leader lasts until another node has been elected
-(`harness/analysis/detect_leader_failover.py`), but at most for half of the fault period. No new fault starts meanwhile,
-nor while the cluster needs time to recover (`harness/faults/delay_faults_until_recovery.py`). A scripted fault (one
-that never overlaps another) waits until all other faults are over, and later faults wait for it.
+- A fault that removes the leader stays active until another node is elected (`detect_leader_failover.py`). It lasts at
+  most half of the time that the run has for faults.
+- No new fault starts while such an election is pending.
+- No new fault starts while the cluster is still recovering (`harness/faults/delay_faults_until_recovery.py`).
+- Some faults must run alone. Such a fault waits until all other faults are over, and later faults wait for it.
 
-
-The cluster's `ClusterTiming` says which of these adaptations apply.
+The cluster's `ClusterTiming` says which of these rules apply.
 """
 
 from __future__ import annotations
@@ -28,19 +28,19 @@ TWO_LEADERS_OVERLAP_NS = SECOND
 
 
 class FaultTiming:
-    """Decides when to delay a fault, and when to keep a fault active for longer than planned.
+    """Delays and prolongs faults, so that a slow store has time to elect a leader and to recover.
 
-    Times are nanoseconds from the start of the run. The methods' `unrecovered` argument holds the ids of the faults
-    that have started, and from which the cluster has not recovered yet.
+    Times are nanoseconds from the start of the run. Several methods take `unrecovered`, which holds the ids of the
+    started faults from which the cluster has not recovered yet.
     """
 
     def __init__(
         self, log: RunLog, latest_end_ns: int, *, is_replay: bool, cluster_timing: ClusterTiming = REAL_TIME
     ) -> None:
-        """Creates the fault timing for one run. The clients must stop by `latest_end_ns`.
+        """Sets up the timing of faults for one run. The clients must stop by `latest_end_ns`.
 
-        Normally, a fault is delayed until the cluster has recovered from the previous one. A replay skips this, because
-        it uses the times that the faults had in the original run, and those already include the delays.
+        Normally, a fault is delayed until the cluster has recovered from the previous one. Pass `is_replay=True` to
+        turn that off when repeating a recorded run, whose fault times already include the delays.
         """
         self._log = log
         self._latest_end_ns = latest_end_ns
@@ -59,8 +59,8 @@ class FaultTiming:
             return True
         if any(self.would_exceed_outage_limit(fault, unrecovered) for fault in scheduler.timed_faults_due_by(now_ns)):
             return True
-        # `planned_faults_end_ns` is set once the run is being extended with extra faults. Those faults are injected one
-        # at a time anyway, so they need no delay.
+        # The waits for recovery below do not apply while a run is being extended with extra faults
+        # (`planned_faults_end_ns` is then set). Those extra faults are injected one at a time anyway.
         if not self._paces_faults() or self._is_replay or log.planned_faults_end_ns:
             return False
         # Delay new faults while an earlier fault has not been applied yet. For example, a power cut may be waiting for
@@ -100,7 +100,10 @@ class FaultTiming:
         return fault if now_ns < latest_ns else None
 
     def active_exclusive_faults(self, unrecovered: AbstractSet[str]) -> list[Fault]:
-        """Returns the running faults that must not overlap any other. They may run long past their planned end."""
+        """Returns the faults in progress whose type must run alone, without any other fault.
+
+        A fault counts as in progress until the cluster has recovered from it, even long after its planned end.
+        """
         if not self._cluster_timing.serializes_exclusive_faults:
             return []
         return [
@@ -118,9 +121,11 @@ class FaultTiming:
         return bool(due_faults and self.active_exclusive_faults(unrecovered))
 
     def would_exceed_outage_limit(self, fault: Fault, unrecovered: AbstractSet[str]) -> bool:
-        """Returns whether the fault would take down nodes of a role whose `at_most_down` another fault is using.
+        """Returns whether starting this fault now could take down too many nodes of one role (kind of node).
 
-        One fault alone keeps to the limit by its choice of targets (`harness/faults/aims.py`).
+        An adapter can limit how many of a role's nodes may be down at once (`at_most_down`). Each fault respects that
+        limit when it picks its targets (`harness/faults/aims.py`), but two faults together might not. So the result is
+        True if another fault already has nodes of the same role down.
         """
         log = self._log
         if not log.plan.roles or fault.family not in OUTAGE_TYPES:
@@ -132,8 +137,8 @@ class FaultTiming:
     def _paces_faults(self) -> bool:
         """Returns whether faults may be delayed or prolonged to suit the speed of the store.
 
-        The store's normal speed is measured before the first fault, so the run must start with a fault-free period. A
-        schedule that the user has supplied is never changed in this way.
+        That requires a fault-free period at the start of the run, in which the store's normal speed is measured. A
+        schedule that the user has supplied is never changed.
         """
         log = self._log
         return self._cluster_timing.paces_faults and not log.plan.scheduled_faults and log.baseline_end_ns > 0

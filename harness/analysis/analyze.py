@@ -201,7 +201,7 @@ def _collect_findings(
         findings += liveness_failures
     findings += findings_for_missing_final_reads(log, exited_nodes={finding.node for finding in exits})
 
-    # A run that a failure ended early naturally misses its pass criteria. Only the failure is reported then.
+    # If a failure ended the run early, report only that failure. Do not also complain that the run tested too little.
     was_cut_short = (
         log.findings_of_checks(Check.INVARIANT) or liveness_failures or (infrastructure_errors and not log.completed)
     )
@@ -276,11 +276,13 @@ def _unmet_criteria_findings(criteria: list[PassCriterion], *, with_advice: bool
 
 
 def _with_control_findings(log: RunLog, findings: list[Finding]) -> list[Finding]:
-    """Adds a note to the findings if the run had a fault that can break even a correct store.
+    """Returns the findings, plus a note for each kind of fault in this run that can break even a correct store.
 
-    The note warns the reader that a violation in this run need not be a bug. One such fault is a disk that acknowledges
-    an fsync without storing the data. Another is a power cut that undoes unsynced changes to a directory. A run
-    in which files were damaged gets a note that lists the damage.
+    The notes warn the reader that a violation need not be a bug. There are three such faults:
+
+    - A disk acknowledges an fsync without storing the data.
+    - A power cut undoes unsynced changes to a directory.
+    - A node's files are corrupted. This note also lists the damage.
     """
     if any(fault.family == LYING_FSYNC_FAULT_TYPE for fault in log.schedule):
         findings = [Finding(Outcome.VIOLATION, Check.CONTROL), *findings]
@@ -315,6 +317,6 @@ def _summarize_faults_of_passed_run(log: RunLog) -> str:
     faults = "every fault" if len(started_faults(log)) == len(log.schedule) else "every fault that started"
     if log.baseline_end_ns:
         return f"{faults} took effect and recovered"
-    # A run without a fault-free start (`--faults chaos`) can pass even if some faults had no effect. So the text must
-    # not claim that they all took effect.
+    # With `--faults chaos`, a run can pass even if some faults had no effect. So this summary must not say "took
+    # effect".
     return f"{faults} recovered"

@@ -21,7 +21,11 @@ VARIABLE_NUMBERS = re.compile(r"\d{4,}|(?<=[A-Za-z.:-])\d+")
 
 
 class FailedOperation(msgspec.Struct, frozen=True):
-    """An operation that ended with an error, or that succeeded only after a programming error in the adapter."""
+    """An operation during which an error occurred.
+
+    Usually, the operation failed. If a retry succeeded, the operation is recorded only if the error was a bug in the
+    adapter.
+    """
 
     at_ns: int
     workload: str
@@ -49,7 +53,7 @@ class ClientError(msgspec.Struct, frozen=True):
 
 
 def is_failed_operation(completion: Completion) -> bool:
-    """Returns whether an operation ended without a regular result."""
+    """Returns whether an operation ended in an error. A rejected compare-and-set does not count as an error."""
     return not any(attempt.succeeded or attempt.error in CAS_REJECTIONS for attempt in completion.attempts)
 
 

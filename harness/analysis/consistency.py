@@ -1,18 +1,21 @@
 """Checks a history against the consistency model that the store promises, and against nothing stronger.
 
+"Final reads" are the reads at the end of a run, after all faults have healed.
+
 | consistency model | what is checked |
 |---|---|
-| linearizable | all operations fit one sequential order that respects real time |
-| stale reads | updates are linearizable, and so are the reads after healing; earlier reads may be stale |
-| sequential | as for stale reads, and each client's reads keep the four session guarantees (as in ZooKeeper) |
-| sessions | each client's reads keep the session guarantees (`checker/sessions/guarantees.py`) |
-| eventually consistent | as for linearizable, but without the reads before healing |
-| an isolation level | transactions keep that level, and acknowledged transactions are durable |
-| any, for a workload with invariants | those invariants (`workloads/invariant_check.py`) |
-| any, for the watch workload | the guarantees of watches (`checker/watches/`) |
+| linearizable | all operations are linearizable |
+| stale reads | updates and final reads are linearizable; other reads may be stale |
+| eventually consistent | updates and final reads are linearizable; other reads are ignored |
+| sessions | each client gets the four session guarantees (`checker/sessions/guarantees.py`) |
+| sequential | both "stale reads" and "sessions" hold, as in ZooKeeper |
+| an isolation level | transactions satisfy that level, and acknowledged transactions are durable |
 
-A linearizable history satisfies every weaker model. Under an isolation level, workloads without transactions get one of
-the other models; see `harness/adapters/consistency_levels.py`.
+Two kinds of workload have their own rules instead: watches (`checker/watches/`), and workloads with user-defined
+invariants (`workloads/invariant_check.py`).
+
+A store may promise an isolation level while a workload has no transactions. `harness/adapters/consistency_levels.py`
+then picks another model from the table.
 """
 
 from __future__ import annotations
@@ -56,7 +59,7 @@ HistoryChecker = Callable[[History, Model], Verdict]
 
 
 def check_with_step_budget(history: History, model: Model) -> Verdict:
-    """Checks a history with a result that does not depend on the speed of the machine."""
+    """Checks a history within a fixed number of search steps, so that the verdict is the same on every machine."""
     return check(history, model, STEP_BUDGET)
 
 
@@ -86,18 +89,19 @@ def check_workload_history(workload: str, events: Events, store_consistency: str
         return _check_isolation_level(consistency, TRANSACTION_MODELS[WORKLOADS[workload].model], events, check)
 
     check_linearizability = partial(_check_linearizability, workload, check)
+    # Check linearizability first, because a linearizable history also satisfies every weaker model.
     verdict = check_linearizability(events)
     if consistency == LINEARIZABLE or verdict.rule in RULES_FORBIDDEN_AT_EVERY_LEVEL:
         return verdict
-    # The store promises less than linearizability, so it may be allowed the anomaly in `verdict`, such as a stale read.
-    # But `verdict` covers only one key. Another key may have an anomaly that is never allowed, such as a read of a
-    # value that nobody wrote. So check the other invalid keys too.
+    # This store does not promise linearizability, so the anomaly found so far, such as a stale read, may be allowed.
+    # But `verdict` describes only one key. Check the other non-linearizable keys too, because one of them may have an
+    # anomaly that is never allowed, such as a value that nobody wrote.
     for other in check_remaining_invalid_keys(workload, events, verdict):
         if other.rule in RULES_FORBIDDEN_AT_EVERY_LEVEL:
             return msgspec.structs.replace(other, operations=verdict.operations, per_key=verdict.per_key)
-    # `way` names the algorithm that gave the verdict. "answers" and "totals" do not search for an order of the
-    # operations. They find values that are wrong under every consistency model, such as a wrong total of bank balances.
-    # So there is no point in checking a weaker model.
+    # Some results are wrong under every consistency model, such as a wrong total of bank balances. The checker's
+    # algorithms "answers" and "totals" find those, and `verdict.way` names the algorithm that was used. For such a
+    # result, it is pointless to try a model weaker than linearizability.
     if verdict.verdict != "invalid" or verdict.way in {"answers", "totals"}:
         return verdict
     return _check_weaker_consistency(consistency, verdict, events, check_linearizability)
@@ -168,10 +172,10 @@ def _drop_read_steps_of_update(event: dict[str, Any]) -> dict[str, Any]:
 
 
 def _drop_overwritten_writes(events: Events) -> Events:
-    """Removes each write whose value no final read has returned.
+    """Returns the history without the writes whose values were overwritten, judging by the reads at the end of the run.
 
-    A totally available store accepts writes on both sides of a partition. One write may then overwrite another. That is
-    correct as long as all nodes end up with the same value.
+    A totally available store accepts writes on both sides of a partition, and later keeps only one of them. That is
+    correct as long as all nodes end up with the same value. So the other writes must not be reported as lost.
     """
     values_read: dict[Any, set[Any]] = {}
     for event in events:
@@ -240,8 +244,8 @@ def _check_weaker_consistency(
 def _broken_session_verdict(base: Verdict, broken_guarantees: dict[str, dict[str, Any]]) -> Verdict:
     """Returns an "invalid" verdict for a history that breaks session guarantees, such as read-your-writes.
 
-    `base` explains why the history is not linearizable. That explanation is replaced, because this store does not
-    promise linearizability.
+    The result is a copy of `base` that explains which guarantees were broken. It does not mention linearizability,
+    because this store does not promise that.
     """
     name, result = next(iter(broken_guarantees.items()))
     operations = result["operations"]

@@ -1,8 +1,10 @@
-"""Determines which nodes may fail without blame, because a fault has damaged one of their files.
+"""Finds the nodes whose files a fault has corrupted. The store is not blamed if such a node stops working.
 
-A store may meet the damage long after the fault, and even a repair does not always help: the store may have copied the
-wrong value, or truncated the rest of a log that it could not read. A corrupted node may therefore exit or stop serving
-at any later time, and its data proves nothing. Wrong responses to clients, and failures of other nodes, still count.
+The node may exit or stop serving at any later time, and its copy of the data is not trusted. There is no time limit,
+because a store may read the damaged part long after the fault. Even a repair may not help: the store may have copied
+the wrong value, or truncated a log that it could not read.
+
+Wrong responses to clients, and failures of other nodes, still count as violations.
 """
 
 from __future__ import annotations
@@ -44,7 +46,10 @@ def corrupted_nodes(log: RunLog, at_ns: float = math.inf) -> set[str]:
 
 
 def is_file_damage(log: RunLog, step: FaultProgress) -> bool:
-    """Returns whether this record shows that a fault has damaged a file of a real node. Its evidence says how."""
+    """Returns whether this entry of the fault log reports damage to a real node's file.
+
+    If so, `step.evidence["damage"]` describes the damage.
+    """
     return "damage" in step.evidence and log.fault_by_id(step.fault).family == BIT_ROT.name
 
 

@@ -1,7 +1,7 @@
-"""Finds out, for the pass criteria, which custom faults have no evidence because they were interrupted.
+"""Finds the user-defined faults that had no effect, possibly because another fault interrupted them.
 
-An operator action may well fail if a node is killed or cut off in the middle of it. That is a useful test in itself,
-so it does not make a run inconclusive.
+Normally, a fault without effect makes a run inconclusive. But a user-defined fault, such as a backup, may well fail if
+a node is killed in the middle of it. That is a useful test in itself, so the run can still pass.
 """
 
 from __future__ import annotations
@@ -32,7 +32,10 @@ def find_interrupted_custom_faults(log: RunLog) -> set[str]:
 
 
 def count_effective_faults_of_interrupted_types(log: RunLog) -> dict[str, int]:
-    """Maps each type that has an interrupted custom fault to the number of its faults that took effect."""
+    """Returns how often each type of user-defined fault took effect in this run.
+
+    A type is included only if at least one fault of that type was interrupted by another fault.
+    """
     interrupted_ids = find_interrupted_custom_faults(log)
     effective_ids = {step.fault for step in log.fault_steps if step.phase == FaultPhase.TOOK_EFFECT}
     counts = {fault.family: 0 for fault in log.schedule if fault.id in interrupted_ids}

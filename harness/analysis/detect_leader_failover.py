@@ -1,8 +1,8 @@
 """Determines whether another node took over while a fault kept the leader away from the majority.
 
-A store's guarantees about failover are tested only if a failover happens. A leader that resumes before the other nodes
-have noticed its absence does no harm. So the run loop prolongs such a fault until the leader has been replaced, however
-long the store takes for that, and a pass requires at least one replacement.
+A run tests failover only if a failover really happens. If the leader returns before the other nodes notice its absence,
+nothing was tested. So the harness prolongs such a fault to give the store time to replace the leader. A run passes only
+if that has happened at least once.
 """
 
 from __future__ import annotations
@@ -67,10 +67,10 @@ def find_leader_isolation_period(fault: Fault, log: RunLog) -> LeaderAbsence | N
 
 
 def _can_elect_leader(nodes: Collection[str], role: RoleLayout) -> bool:
-    """Returns whether these nodes of a role are enough to replace its leader.
+    """Returns whether these nodes are enough to replace the leader of their group (`role`), such as a shard.
 
-    That normally takes a majority. But a role that consists of a primary and one replica has no majority without the
-    primary. Such a role fails over because nodes of other roles decide so, like the other shards of Redis Cluster.
+    That normally takes a majority of the group. The exception is a group with just a primary and one replica. There the
+    replica is enough, because nodes outside the group decide on the failover, as in Redis Cluster.
     """
     is_primary_with_replica = bool(role.name) and len(role.nodes) == 2
     return 2 * len(nodes) > len(role.nodes) or (is_primary_with_replica and bool(nodes))

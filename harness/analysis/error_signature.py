@@ -21,18 +21,19 @@ VARIABLE_PARTS = (
 )
 BRACKETS_WITH_VALUES = re.compile(r"\[[^\[\]]*#[^\[\]]*\]|\{[^{}]*#[^{}]*\}")
 SEVERAL_VALUES = re.compile(r"#(?:[\s,.:-]*#)+")
-# Numbers are replaced with "#" first. So a timestamp at the start of a message has become a run of "#" and punctuation
-# by the time that this pattern is applied.
+# This pattern removes the timestamp at the start of a message. It matches "#" and punctuation rather than digits,
+# because all numbers have already been replaced with "#".
 LEADING_TIMESTAMP = re.compile(r"^[\s#:=,.-]+")
 JAVA_PACKAGE = re.compile(r"\b(?:[a-z][a-z\d]*\.){2,}(?=[A-Z])")
 
 
 def error_signature(message: str, frame: str | None = None) -> str:
-    """Returns a form of an error message that is the same each time that this error occurs.
+    """Removes the parts of an error message that differ between occurrences of the same error.
 
-    Numbers, paths, addresses and times become `#`, and the stack frame is appended if there is one. Colons and slashes
-    are removed, because the result becomes part of a failure signature such as `exit/<error>`, where they are
-    separators.
+    Numbers, paths, addresses and times become `#`. The stack frame is appended if there is one.
+
+    The result is used in failure labels such as `exit/<error>`. Colons and slashes are separators in those labels, so
+    they are removed too.
     """
     text = JAVA_PACKAGE.sub("", _extract_json_log_message(message))
     for pattern in VARIABLE_PARTS:

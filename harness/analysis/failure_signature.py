@@ -29,17 +29,17 @@ BRACKETED_VALUE = re.compile(r"\w*\([^()]*\)|\[[^\]]*\]")
 VALUE_PATTERNS = (
     re.compile(r"'[^']*'|\"[^\"]*\"|\b[0-9a-f]{8,}\b"),  # This pattern matches a quoted string or a digest.
     re.compile(r"\b[a-z]+-?\d+\b|\b\d[\d,.]*"),  # This pattern matches a numbered name or a number.
-    # The patterns above replace each value with "#". This one matches a whole list such as "#, # and #", or "nobody"
-    # for an empty list, so that the length of the list does not matter either.
+    # The patterns above replace each value with "#". This pattern collapses a list such as "#, # and #" into one "#",
+    # so that its length does not matter. "nobody" stands for an empty list.
     re.compile(r"(?:#(?:,? and |, | )?)+(?=\W|$)|nobody"),
 )
 
 
 def violation_signatures(findings: Sequence[Finding]) -> tuple[str, ...]:
-    """Returns the signatures of a run's violations, with root causes first. A run without a violation has none.
+    """Returns a short label (signature) for each distinct violation in a run, such as `stale-read/follower`.
 
-    A broken invariant explains all other violations, so it is the only signature. Anomalies that only the clients have
-    seen may have several causes, and get one signature each.
+    Likely root causes come first. If a node broke a protocol invariant, only that label is returned, because the other
+    violations are taken to be its consequences.
     """
     violations = [finding for finding in sort_root_causes_first(findings) if finding.is_store_failure]
     if violations and violations[0].check == Check.INVARIANT:
@@ -69,8 +69,8 @@ def normalize_rule_name(rule: str) -> str:
 
 def mask_variable_parts(message: str) -> str:
     """Replaces the names, numbers and values in the message of an assertion with `#`, as they differ between runs."""
-    # The message may already contain `#`, if it was stored by an earlier run. Turn both numbers and `#` into "0" first,
-    # so that such a message gives the same result as a fresh one.
+    # A message that was stored by an earlier run already has `#` in place of its numbers. Replace every number and
+    # every `#` with "0" first, so that stored and fresh messages give the same result.
     message = re.sub(r"[\d#]+", "0", message)
     while (shorter := BRACKETED_VALUE.sub("#", message)) != message:
         message = shorter

@@ -1,11 +1,13 @@
-"""Defines findings, the typed facts that decide the outcome of a run, and ranks and summarizes them.
+"""Defines `Finding`, one result of analyzing a run, and functions that rank and summarize findings.
 
-Programs compare findings by their fields. The field `evidence` is text for people, and no program interprets it. Anyone
-can therefore improve a message without changing failure groups, lists of known failures or comparisons. Complete
-messages are produced last, in `harness/reports/format_findings.py`. Earlier releases stored only messages, which
-`legacy_results.py` converts to findings.
+A run's outcome is the worst outcome among its findings. Likewise, a set of runs has the worst outcome among those runs.
+So nothing can cancel a violation.
 
-The worst outcome counts, among findings as well as among runs. Nothing can turn a violation into another outcome.
+Code must compare findings by their structured fields, and never by the text in `evidence`. Messages can then be
+reworded without affecting how failures are grouped or matched against known failures.
+
+`harness/reports/format_findings.py` turns findings into messages for the user. `legacy_results.py` converts the results
+of old releases, which stored only messages.
 """
 
 from __future__ import annotations
@@ -30,9 +32,9 @@ INTERRUPTED_MESSAGE = "interrupted before the end"
 # update. The Elle checker calls it a "lost update", but here that name is reserved for data that the store has lost.
 MISSED_UPDATE = "missed-update"
 
-# These invariants break only as a consequence of an earlier mistake. For example, two leaders in one term (election
-# safety) may follow from a node that voted twice. All other invariants catch the mistake itself, so they say more about
-# the root cause. The list starts with the most direct consequence.
+# A violation of one of these invariants is only a symptom of an earlier mistake. For example, two leaders in one term
+# may result from a node that voted twice. The other invariants catch such mistakes directly, so they are reported
+# first. Within this list, earlier entries are closer to the root cause.
 DOWNSTREAM_INVARIANTS = (
     "leader-completeness",
     "log-matching",
@@ -55,19 +57,16 @@ BROKEN_GUARANTEE_BY_CHECK = {
 
 
 class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One result of analyzing a run, such as a violation or an unmet pass criterion.
-
-    `rule` says what was broken. Examples are an anomaly such as "stale-read", a Raft invariant, a recovery step that
-    did not happen, and a logged error with its numbers masked.
-
-    `part` names the cause, so that two bugs that break the same rule can be told apart. It is a node's role (such as
-    "deposed-leader"), the name of a node's mistake, the error with which a node exited or stopped serving, or the
-    message of a user's invariant.
-    """
+    """One result of analyzing a run, such as a violation, or a reason why the run tested too little to pass."""
 
     outcome: Outcome  # The outcome that the run would have if this were its only finding.
     check: Check
+    # What was broken. Examples are an anomaly such as "stale-read", a Raft invariant, a recovery step that did not
+    # happen, and a logged error with its numbers masked.
     rule: str = ""
+    # A detail that tells apart two bugs that break the same rule. For a stale read, it is the state of the serving
+    # node, such as "deposed-leader". It can also be the name of a protocol mistake, a node's error message, or the
+    # message of a user-defined invariant.
     part: str = ""
     subject: str = ""  # `subject` is the workload, pass criterion or fault that the finding is about.
     promise: str = ""  # `promise` is the consistency model against which a history was checked.
@@ -105,14 +104,16 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Failure(msgspec.Struct, frozen=True):
-    """Identifies a failure coarsely enough to tell whether another run fails in the same way.
+    """A coarse description of a failure, used to decide whether another run has failed in the same way.
+
+    `check` names the check that found the failure. `kind` adds one detail, which depends on the check:
 
     | `check` | `kind` |
     |---|---|
-    | invariant | the name of the invariant |
-    | history | the workload |
-    | liveness | the first step of the recovery that did not happen: election, commit, converge or reads |
-    | assertion, log | the message without its numbers |
+    | invariant | the name of the broken invariant |
+    | history | the workload whose history is invalid |
+    | liveness | the step at which recovery got stuck: election, commit, converge or reads |
+    | assertion, log | the error message without its numbers |
     | exit, replicas | empty |
     """
 
@@ -152,8 +153,12 @@ def sort_root_causes_first(findings: Sequence[Finding]) -> list[Finding]:
 def _distance_from_root_cause(finding: Finding) -> tuple[int, int]:
     """Returns a sort key that puts likely root causes before their symptoms.
 
-    First come invariants that catch a node's wrong step itself, then the invariants in `DOWNSTREAM_INVARIANTS`.
-    Anomalies in the history follow, most severe first. All other findings come last.
+    The order is:
+
+    1. Invariants that detect a node's mistake directly, such as voting twice.
+    2. Invariants that detect only the consequences of a mistake (`DOWNSTREAM_INVARIANTS`).
+    3. Anomalies in the clients' history, the most severe first.
+    4. All other findings.
     """
     if finding.check == Check.INVARIANT:
         if finding.rule in DOWNSTREAM_INVARIANTS:

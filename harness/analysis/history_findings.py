@@ -1,7 +1,8 @@
-"""Turns the checker's verdict on a history into findings: one for each distinct cause, with the most severe first.
+"""Turns the checker's verdict on a history into findings, one for each distinct problem, the most severe first.
 
-The most severe anomaly may come from a long-known bug, and hide a new one. So the other invalid keys are checked too,
-and stale reads are told apart by the role of the node that served them (`stale_read_roles.py`).
+The checker explains only one anomaly, on one key. If a known bug caused that anomaly, a new bug could go unnoticed. So
+this module also examines the other keys whose histories are invalid. It also reports stale reads from followers,
+deposed leaders and so on separately (`stale_read_roles.py`).
 """
 
 from __future__ import annotations
@@ -58,7 +59,10 @@ def findings_from_verdict(log: RunLog, workload: str, verdict: Verdict) -> Itera
 
 
 def _broken_invariant_findings(workload: str, verdict: Verdict) -> Iterator[Finding]:
-    """Yields a finding for each assertion that failed. Its cause is the user's message without the values in it."""
+    """Yields a finding for each failed assertion in the user's invariants.
+
+    Each finding is identified by the assertion's message, without the values that differ between runs.
+    """
     for assertion in verdict.anomalies[rules.BROKEN_INVARIANT]["assertions"]:
         yield Finding(
             Outcome.VIOLATION,
@@ -73,7 +77,7 @@ def _broken_invariant_findings(workload: str, verdict: Verdict) -> Iterator[Find
 
 
 def _watch_findings(workload: str, verdict: Verdict) -> Iterator[Finding]:
-    """Yields a finding for each kind and cause of a watch's violations, with the earliest first."""
+    """Yields a finding for each distinct way in which the store broke the guarantees of watches, earliest first."""
     for rule, summary in verdict.anomalies.items():
         if summary["forbidden"]:
             for cause, example in summary["examples"].items():
@@ -110,12 +114,13 @@ def _anomaly_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[
         yield finding_for_rule(main_rule)
         return
     if consistency in LEVELS_WITH_LINEARIZABLE_UPDATES:
-        # The verdict may cover the whole history, including the reads before healing, which are allowed to be stale.
+        # Keep only the stale reads from the end of the run, after all faults had healed. This consistency model allows
+        # earlier reads to be stale.
         stale_indexes = {index for index in stale_indexes & served.keys() if served[index].invocation.get("final")}
     stale_indexes = stale_indexes or {first_index_by_rule.get(rules.STALE)}
     stale_reads = [served[index] for index in sorted(stale_indexes & served.keys())]
-    # A second broken rule is reported only if it suggests a second bug. The rules in `rules.GENERAL` do not, because
-    # almost any lost or late update breaks them.
+    # Report further kinds of anomaly only if they suggest a separate bug. Skip the generic ones in `rules.GENERAL`,
+    # because almost any lost or late update causes them too.
     other_rules = [rule for rule in verdict_by_rule if rule not in {main_rule, *rules.GENERAL}]
     if stale_reads:
         other_rules.append(rules.STALE)
@@ -127,9 +132,8 @@ def _anomaly_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[
 
 
 def _violated_rule(verdict: Verdict) -> str:
-    # The transaction checker (it sets `anomalies`) follows Elle, and says "lost update" when two transactions read the
-    # same version of a key and both update it. Rename that, so that it is not mistaken for data that the store has
-    # lost.
+    # The transaction checker, which sets `anomalies`, uses Elle's term "lost update". It means that two transactions
+    # read the same version of a key and both updated it. Rename that anomaly, so that nobody mistakes it for data loss.
     if verdict.anomalies and verdict.rule == rules.LOST:
         return MISSED_UPDATE
     return verdict.rule or rules.NO_ORDER
@@ -151,22 +155,24 @@ def _verdicts_of_other_keys(log: RunLog, workload: str, consistency: str, verdic
 
 
 def _split_stale_reads_by_role(finding: Finding, stale_reads: list[ServedOperation], log: RunLog) -> Iterator[Finding]:
-    """Splits a stale-read finding into one finding for each role, such as follower, in which nodes served such reads.
+    """Splits a finding about stale reads by the role of the node that served each read, such as leader or follower.
 
-    Stale reads from different roles usually come from different bugs. Roles that one bug probably explains still share
-    a finding. The first finding keeps the checker's explanation, if there is one. Each other finding quotes one stale
-    read as an example.
+    Stale reads from different roles usually come from different bugs, so each role gets its own finding.
+    `deduplicate_roles_by_root_cause` drops a role if its stale reads probably have the same cause as another role's.
     """
     roles = NodeRoles(log)
     read_roles = [roles.role_during(read.node, read.invocation["t"], read.end_ns) for read in stale_reads]
     for index, role in enumerate(deduplicate_roles_by_root_cause(read_roles or [UNKNOWN_ROLE])):
+        # The first finding keeps the checker's explanation, if there is one. The others quote one stale read each.
         if index == 0 and finding.evidence:
             yield msgspec.structs.replace(finding, part=role)
             continue
         example = stale_reads[read_roles.index(role)]
         described_role = role
         if (responder := log.responders.get(example.invocation.get("op", ""))) is not None:
-            # The role is that of the node in the history. It stays in the signature, but it is not the responder's.
+            # The history names the wrong node for this read, so `role` was looked up for the wrong node. Name the real
+            # node in the message, without a role. The finding itself keeps `role`, so that the failure's label stays
+            # the same.
             example, described_role = example._replace(node=responder), UNKNOWN_ROLE
         evidence = _describe_stale_read(example, described_role, read_roles.count(role), is_additional=index > 0)
         yield msgspec.structs.replace(finding, part=role, node=example.node, evidence=evidence)

@@ -28,16 +28,16 @@ ANOMALY_PHRASES = (
     ("does not hold", "two clients saw different updates at the same place", "updates-diverged"),
     ("adds up to", "money was made or lost", "bank"),
     ("acknowledged append was lost", "an acknowledged update was lost", "lost-update"),
-    # Old releases wrote "may have been lost" if a read missed an update of a register, and no later read showed whether
-    # the update was lost or only late. That proves no more than a stale read, so it maps to "stale-read".
+    # Old releases wrote "may have been lost" when a read missed an update, and it was unclear whether the update was
+    # lost or only late. Only a stale read is proven in that case, so the new name is "stale-read".
     ("may have been lost", "an acknowledged update was lost", "stale-read"),
     ("overwritten", "a stale read", "stale-read"),
     ("it lacks", "a stale read", "stale-read"),
     ("came after", "a stale read", "stale-read"),
 )
 RULE_BY_OLD_SIGNATURE = {signature: rule for _, signature, rule in reversed(ANOMALY_PHRASES)}
-# One invariant can be broken by different mistakes, called causes. Old releases described the cause only in the words
-# of their message. This maps a phrase from such a message to the current name of the cause.
+# Maps a phrase from an old release's failure message to the current name of the mistake that it describes. The name
+# tells apart different mistakes that break the same invariant.
 CAUSE_BY_PHRASE = {
     "must not count itself": "counts-itself",
     "one half of the joint": "one-half",
@@ -86,9 +86,9 @@ CAUSE_BY_PHRASE = {
     "knows to have lost its own": "follows",
     "and lost what was committed": "lost",
 }
-# An old signature has the form "<rule>: <text>". For these rules, the text may be a description of the cause and
-# nothing else. If such a text is not recognized, the signature must not be reduced to the bare rule, which would match
-# every cause.
+# Old releases labelled failures as "<rule>: <text>". For the rules in this set, the text can name a specific cause. If
+# that cause is not recognized, the label is kept as it is. Shortening it to "<rule>" would make it match failures with
+# any cause.
 RULES_SIGNED_BY_CAUSE = {
     "commit-on-quorum",
     "configuration-in-force",
@@ -107,9 +107,9 @@ HISTORY_REASON = re.compile(
     re.DOTALL,
 )
 INVARIANT_REASON = re.compile(r"safety: (?P<rule>[a-z-]+): (?P<evidence>.*)", re.DOTALL)
-# An old signature is recognized by its form: a name, a colon, and text with spaces. A current signature that quotes a
-# node's output can look the same, as in "etcd: log/disk is full". These prefixes after the colon show that it is
-# current, and needs no conversion.
+# Old failure labels look like "name: some text". A current label can look the same if it quotes a node's output, as in
+# "etcd: log/disk is full". If the text after the colon starts with one of these prefixes, the label is current and
+# needs no conversion.
 PREFIXES_THAT_QUOTE_NODES = ("assertion/", "exit/", "log/", "liveness/")
 RULE_NAME = re.compile(r"[a-z]+(?:-[a-z]+)*")
 # This pattern matches a number, or the ellipsis that old releases put in place of a variable value. Current signatures
@@ -129,8 +129,8 @@ def load_stored_findings(result: Any) -> list[Finding]:
     findings = [
         finding if isinstance(finding, Finding) else msgspec.convert(finding, Finding) for finding in fields["findings"]
     ]
-    # The field "client_errors" was added to run.json after the rules had been renamed. So a file that has this field
-    # needs no conversion.
+    # A run.json with the field "client_errors" is recent enough to use the current names of anomalies. So its findings
+    # need no conversion.
     if is_json and "client_errors" in fields:
         return findings
     return [_upgrade_lost_update_rule(finding) for finding in findings]
@@ -139,8 +139,8 @@ def load_stored_findings(result: Any) -> list[Finding]:
 def _upgrade_lost_update_rule(finding: Finding) -> Finding:
     """Renames an old "lost-update" finding to "missed-update" if it is about conflicting transactions.
 
-    Old releases said "lost-update" both for lost data, and for two transactions that read the same version of a key and
-    both updated it. Only the second kind has evidence that starts with "Not ", as in "Not serializable".
+    Old releases used "lost-update" for two things: lost data, and two transactions that updated the same version of a
+    key. The second case is recognized by its message, which starts with "Not ", as in "Not serializable".
     """
     if finding.rule == rules.LOST and finding.evidence.startswith("Not "):
         return msgspec.structs.replace(finding, rule=MISSED_UPDATE)
@@ -210,11 +210,9 @@ def _find_cause_in_message(message: str) -> str | None:
 
 
 def upgrade_signature(signature: str) -> str:
-    """Converts a failure signature from an earlier release to the current form, `rule/cause`.
+    """Converts a failure label (signature) from an earlier release to the current form, `rule/cause`.
 
-    A current signature is returned unchanged. An old signature without a cause becomes the rule alone, which matches
-    every cause. An old signature with an unknown cause is left unchanged and matches nothing, so that it cannot hide
-    failures with other causes.
+    For example, "a stale read" becomes "stale-read". A label that is already current is returned unchanged.
     """
     if signature in RULE_BY_OLD_SIGNATURE:
         return RULE_BY_OLD_SIGNATURE[signature]
@@ -233,6 +231,8 @@ def upgrade_signature(signature: str) -> str:
         return prefix
     if cause := _find_cause_in_message(rest):
         return f"{prefix}/{cause}"
+    # If the old label names no cause, return just the rule, which matches failures with any cause. If it names a cause
+    # that is not recognized, leave it unchanged. It then matches nothing, and so cannot hide unrelated failures.
     return signature if _names_a_cause(prefix, rest) else prefix
 
 

@@ -1,8 +1,11 @@
 """Decides whether the store has violated liveness when the reads at the end of a run get no response.
 
-The store is blamed only if every other cause is ruled out. Every fault must be confirmed as healed. No node may have
-died by itself. The infrastructure must have worked, and the harness must not have stalled. Finally, the adapter must
-work: the same reads must have succeeded before, and must not raise programming errors now.
+The store is blamed only if every other cause is ruled out:
+
+- Every fault is confirmed as healed.
+- No node has died by itself.
+- The infrastructure has worked, and the harness has not stalled.
+- The adapter works: the same reads have succeeded before, and do not raise programming errors now.
 """
 
 from __future__ import annotations
@@ -36,8 +39,8 @@ def findings_for_missing_final_reads(log: RunLog, exited_nodes: set[str]) -> lis
         return [Finding(Outcome.INFRASTRUCTURE, Check.INFRASTRUCTURE_ERROR, evidence=evidence)]
     unresponsive = {node for _, node in log.unresponsive_nodes}
     corrupted = corrupted_nodes(log)
-    # A node whose disk was corrupted on purpose may stop responding. But the other nodes must still serve every key, so
-    # the corruption is no excuse if some key could not be read from any node.
+    # A node whose disk was corrupted on purpose is allowed to stop responding. But every key must still be readable
+    # from some other node. If a key is not, the corruption alone does not explain the failure.
     is_more_than_corruption = bool(log.unread_keys and unresponsive & corrupted)
     if unresponsive and unresponsive <= exited_nodes | corrupted and not is_more_than_corruption:
         return [
@@ -77,18 +80,18 @@ def _has_adapter_worked_before(log: RunLog) -> bool:
         final_read = WORKLOADS[workload].final
         if (workload, final_read) in succeeded:
             return True
-        # A workload that reads only at the end of the run has no earlier read that could have succeeded. So accept any
-        # successful operation of that workload as proof that the adapter works.
+        # Some workloads read only at the end of the run, so there is no earlier read to show that the adapter works.
+        # For such a workload, any successful operation is proof enough.
         if final_read not in WORKLOADS[workload].kinds and any(name == workload for name, _ in succeeded):
             return True
     return False
 
 
 def _had_fair_chance_to_recover(log: RunLog) -> bool:
-    """Returns whether nothing but the store itself can explain why it does not respond at the end of the run.
+    """Returns whether the store had every chance to recover, so that it can be blamed for not responding.
 
-    The run must have completed with all faults healed, and without a node failure, an infrastructure error, or a long
-    stall of the harness.
+    The run must have completed, with all faults healed. There must have been no node failure, no infrastructure error,
+    and no long stall of the harness.
     """
     if not log.completed or log.interrupted or log.has_node_failure:
         return False

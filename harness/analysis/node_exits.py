@@ -1,10 +1,12 @@
-"""Turns the exits of nodes that no fault has killed into findings.
+"""Reports nodes that exit by themselves, rather than being killed by a fault.
 
-A node that exits under faults which it must survive is a violation. The cluster restarts it, as a supervisor would, so
-that the run also shows what the node has lost. An exit that the host has caused is an infrastructure error.
+Such an exit is normally a violation, unless a fault gave the node a valid reason to exit. The harness restarts the
+node, as a supervisor would, so that the run also shows whether data was lost. If the test machine caused the exit, it
+is an infrastructure error instead.
 
-The `part` of an exit's finding is the node's own error without its numbers and paths. So one bug has one signature at
-every crash point and on every node, and the plain signature `exit` in a list of known failures covers all of them.
+The violation is labelled `exit/<error>`, using the node's error message without its numbers and paths. So the same bug
+gets the same label on every node and in every run. In a list of known failures, the entry `exit` matches all of these
+labels.
 """
 
 from __future__ import annotations
@@ -42,7 +44,8 @@ def record_exit(log: RunLog, event: NodeEvent, now_ns: int) -> None:
     classify_exit = get_store_specific_checks(log.plan.system).classify_exit
     node_exit = NodeExit(now_ns, event.fields)
     assertion = classify_exit(event.fields.get("code"), event.fields.get("last_lines", []))
-    # Many stores stop with a failed assertion when they meet damaged data.
+    # Do not count a failed assertion if a fault has corrupted the node's files. Many stores stop that way when they
+    # read damaged data.
     if assertion and event.node not in corrupted_nodes(log, now_ns):
         log.findings.append(_failed_assertion_finding(event, assertion))
     elif not event.fields.get("starts_again") or _is_exit_caused_by_host(event):

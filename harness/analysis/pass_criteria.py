@@ -1,20 +1,23 @@
-"""Defines what a run must have tested in order to pass. A run that misses a criterion is inconclusive.
+"""Decides whether a run has tested enough to pass. A run that misses one of these pass criteria is inconclusive.
 
-A run with a baseline, which is a period of load before the first fault, must meet these criteria:
+A normal run starts with a period of load without faults, called the baseline. It must meet these criteria:
 
 - Every fault took effect, and the cluster recovered from it.
-- Each fault that the user has aimed at a role or a node, such as `kill:cache`, took effect at least once.
-- Every kind of operation succeeded often enough *relative to the baseline*. A slow machine is not a faulty store.
-- Killed leaders were replaced. A kill counts only if its target was the leader at that time.
+- Each fault for which the user named a target, as in `--faults kill:cache`, took effect at least once.
+- Every kind of operation succeeded often enough. The minimum depends on the baseline, to allow for slow machines.
+- Killed leaders were replaced.
 - If leaders were paused or partitioned, another node took over at least once.
 - Reads succeeded during partitions.
 
-Chaos runs are short and have no baseline, and their faults wait for protocol events that may never happen. They pass if
-each workload had a success, at least one fault and each aimed fault took effect, and the cluster recovered from every
-fault that started.
+Runs with `--faults chaos` are short and have no baseline. Their faults may wait for protocol events that never happen.
+So their criteria are weaker:
 
-During a run, `find_criteria_needing_longer_run` returns the criteria that more time can meet, and the loop extends the
-run for them. They are the same criteria as at the end of the run, so an extension never makes a pass easier.
+- Each workload had a successful operation.
+- At least one fault took effect, and so did each fault for which the user named a target.
+- The cluster recovered from every fault that started.
+
+The harness extends a run if more time could meet a missing criterion (`find_criteria_needing_longer_run`). The criteria
+stay the same in an extended run.
 """
 
 from __future__ import annotations
@@ -62,10 +65,10 @@ FAILED_PHASE_DESCRIPTIONS = {
 """Once a fault has reached one of these phases, the run cannot pass, however long it continues."""
 
 MIN_SUCCESSES_PER_KIND = 5
-# While faults are injected, the rate of successes must average at least this share of the rate before the faults.
+# While faults are injected, operations must succeed at no less than this fraction of their rate before the faults.
 MIN_RATE_SHARE_UNDER_FAULTS = 0.10
 MIN_READ_RATE_SHARE_IN_PARTITIONS = 0.05
-# After the leader is killed, a new election must follow. It may come up to this long after the killed node restarts.
+# An election still counts as caused by killing the leader if it happens up to this long after that node restarts.
 ELECTION_GRACE_NS = 3 * SECOND
 # If the harness itself could not run for this long, the test machine was overloaded. The store is then not blamed for
 # responding too late.
@@ -128,9 +131,10 @@ def _criteria_without_baseline(log: RunLog) -> list[PassCriterion]:
 
 
 def find_criteria_needing_longer_run(log: RunLog) -> dict[PassCriterion, str]:
-    """Returns the unmet criteria that a longer run can meet, each with the name of the fault that it needs.
+    """Returns the requirements for a pass that the run has not met yet, but could meet by running longer.
 
-    Returns nothing if another criterion can no longer be met, because such a run is inconclusive anyway.
+    Each requirement is mapped to the name of the fault to inject for it. The result is empty if the run can no longer
+    pass anyway.
     """
     if not log.fault_types or not _can_still_pass(log):
         return {}
@@ -161,7 +165,7 @@ def _can_still_pass(log: RunLog) -> bool:
 
 
 def unmet_baseline_criteria(log: RunLog) -> list[PassCriterion]:
-    """Returns a criterion for each kind of operation that has succeeded too rarely before the first fault."""
+    """Checks that each kind of operation succeeded often enough before the first fault. Returns the failed checks."""
     return [criterion for criterion in _baseline_load_criteria(log) if not criterion.met]
 
 
@@ -173,7 +177,7 @@ def _minimum_count_criterion(name: str, minimum: int, count: int, advice: str = 
 
 
 def _unscheduled_type_criteria(log: RunLog) -> dict[str, PassCriterion]:
-    """Returns an unmet criterion for each requested fault type that has no fault in the schedule."""
+    """Returns an unmet pass criterion for each requested fault type that is missing from the schedule."""
     scheduled_types = {fault.family for fault in log.schedule}
     return {
         name: PassCriterion(
@@ -185,9 +189,9 @@ def _unscheduled_type_criteria(log: RunLog) -> dict[str, PassCriterion]:
 
 
 def _started_type_criteria(log: RunLog) -> dict[str, PassCriterion]:
-    """Requires that at least one scheduled fault of each type has started.
+    """Checks that at least one scheduled fault of each type has started.
 
-    To keep the report short, a type gets no criterion if all of its faults have started.
+    To keep the report short, the result lists only the types for which some fault did not start.
     """
     started_ids = {fault.id for fault in started_faults(log)}
     missed_by_type: dict[str, list[Fault]] = {}
@@ -211,9 +215,10 @@ def _started_type_criteria(log: RunLog) -> dict[str, PassCriterion]:
 
 
 def _explain_skipped_fault(log: RunLog, fault: Fault) -> str | None:
-    """Returns why a custom fault or a file damage gave up after it had begun, or None for any other fault.
+    """Returns why a fault was abandoned after it had begun, if the store was the reason. Otherwise returns None.
 
-    The reason lies with the store, as when all nodes refuse the fault, so a longer run would not help.
+    This applies only to user-defined faults and to file corruption. For example, every node may have refused a
+    user-defined fault. A longer run would not help then.
     """
     steps = log.steps_by_phase(fault.id)
     depends_on_store = fault.family not in FAULT_TYPES or fault.family == BIT_ROT.name
@@ -224,7 +229,7 @@ def _explain_skipped_fault(log: RunLog, fault: Fault) -> str | None:
 
 
 def _aimed_fault_criteria(log: RunLog) -> dict[str, PassCriterion]:
-    """Requires that each aimed name in `--faults`, such as `kill:cache`, has led to a fault that took effect."""
+    """Checks that each fault for which the user named a target, as in `--faults kill:cache`, has taken effect."""
     topology, phases = log.plan.topology, phases_by_fault(log)
     if log.plan.scheduled_faults:
         return {}
@@ -243,7 +248,10 @@ def _aimed_fault_criteria(log: RunLog) -> dict[str, PassCriterion]:
 
 
 def _interrupted_type_criteria(log: RunLog) -> dict[str, PassCriterion]:
-    """Requires that a custom fault which other faults have interrupted also took effect at least once."""
+    """Checks that each type of user-defined fault took effect at least once, even if other faults interrupted it.
+
+    The result lists only the types that were interrupted.
+    """
     return {
         name: _minimum_count_criterion(f"{name} faults that took effect", 1, count, "use fewer --faults")
         for name, count in count_effective_faults_of_interrupted_types(log).items()
@@ -251,9 +259,9 @@ def _interrupted_type_criteria(log: RunLog) -> dict[str, PassCriterion]:
 
 
 def _fault_phase_criterion(log: RunLog, fault: Fault, phase: FaultPhase, phase_label: str) -> PassCriterion:
-    """Returns the pass criterion that a fault has reached a phase, such as "took effect".
+    """Checks that a fault has reached a given phase, such as "took effect", and returns the result.
 
-    An unmet criterion includes the reason why the fault did not get there.
+    If the fault did not reach that phase, the result says why.
     """
     name = f"{fault.id} ({describe_fault_with_actual_target(log, fault)}) {phase_label}"
     steps = [step for step in log.fault_steps if step.fault == fault.id]
@@ -274,9 +282,9 @@ def _fault_phase_criterion(log: RunLog, fault: Fault, phase: FaultPhase, phase_l
 
 
 def _crash_point_criteria(log: RunLog) -> list[PassCriterion]:
-    """Requires that a `crash` fault has killed a node at one of the node's file system calls.
+    """Checks that at least one `crash` fault has killed a node at a file system call, as it is meant to.
 
-    A `crash` fault may first restart the node as a preparation. Such restarts do not count, because they test no more
+    A `crash` fault may first restart the node as a preparation. That restart does not count, because it tests no more
     than a plain kill.
     """
     if CRASH.name not in log.fault_types or not log.capabilities.has_crash_points or CHAOS in log.plan.faults:
@@ -293,7 +301,10 @@ def _crash_point_criteria(log: RunLog) -> list[PassCriterion]:
 
 
 def _workload_success_criteria(log: RunLog) -> Iterator[PassCriterion]:
-    """Requires one successful operation of each workload. This suffices for a run without a baseline."""
+    """Checks that each workload had at least one successful operation.
+
+    This weak check is for runs that have no fault-free period from which to derive an expected rate.
+    """
     successes = Counter(workload for _, workload, _, type_ in log.completions if type_ == "ok")
     for workload in dict.fromkeys(workload for workload, _ in log.operation_kinds):
         yield _minimum_count_criterion(f"{workload} operations answered", 1, successes[workload])
@@ -320,29 +331,28 @@ def _baseline_load_criteria(log: RunLog) -> list[PassCriterion]:
 
 
 def _criteria_for_load_under_faults(log: RunLog) -> Iterator[tuple[PassCriterion, bool]]:
-    """Requires enough successes of each kind of operation while faults are injected.
+    """Checks that each kind of operation succeeded often enough while faults were injected.
 
-    Yields (criterion, is_final). A run that misses a criterion may be extended, and `is_final` says that this would not
-    help.
-
-    A kind that succeeded often before the first fault must keep a share of that rate during the planned faults. That
-    result is final, because a store that rejected its clients then cannot make up for it later. A kind that rarely
-    succeeds needs only a few successes, and those during an extension count too.
+    Yields (criterion, is_final) for each kind. `is_final` is True if extending the run could not change the result.
     """
     planned_end_ns = log.planned_faults_end_ns or log.faults_end_ns
     start_ns = _find_start_of_faults(log)
     planned_duration_ns = max(0, planned_end_ns - start_ns)
     in_baseline = _count_successes(log, BEFORE_RUN_NS, log.baseline_end_ns)
     under_planned_faults = _count_successes(log, start_ns, planned_end_ns)
-    # A store with roles may rightly serve nothing while a fault is active, as when its only database is down. In a
-    # short run with one such fault, like a shrunk scenario, only the operations that follow the fault can succeed.
+    # If the store has several kinds of nodes (roles), also count operations that succeed after the last fault. Such a
+    # store may rightly serve nothing during a fault, for example while its only database is down. A short run with one
+    # such fault could otherwise never pass.
     last_counted_ns = NEVER_NS if log.plan.roles else log.faults_end_ns
     under_all_faults = _count_successes(log, start_ns, last_counted_ns)
     for kind in log.operation_kinds:
         share = round(MIN_RATE_SHARE_UNDER_FAULTS * in_baseline[kind] * planned_duration_ns / log.baseline_end_ns)
-        # `plan.side` is set when two builds are compared. The clients then run without a rate limit until the first
-        # fault. A share of that peak rate would be too much to require, so the fixed minimum applies instead.
+        # When two builds are compared (`plan.side` is set), require only the fixed minimum of successes. Clients then
+        # run at full speed until the first fault, so a minimum derived from that rate would be too high.
         is_frequent = share > MIN_SUCCESSES_PER_KIND and not log.plan.side
+        # An operation that often succeeded before the faults must keep a fraction of that rate. Only the planned fault
+        # period counts, so a store that rejected its clients cannot make up for it in an extension. An operation that
+        # rarely succeeds needs just a few successes, which may also come during an extension.
         if is_frequent:
             minimum, count = share, under_planned_faults[kind]
         else:
@@ -350,8 +360,8 @@ def _criteria_for_load_under_faults(log: RunLog) -> Iterator[tuple[PassCriterion
         if count >= minimum:
             advice = ""
         elif is_frequent:
-            # The minimum is a share of the successes before the first fault. More load would raise the minimum too, so
-            # advise fewer faults instead.
+            # Advise the user to inject fewer faults. More load would not help, because the required number of successes
+            # grows with the load.
             advice = ADVICE_FEWER_FAULTS
         else:
             advice = _advise_on_load(log, kind, start_ns, log.faults_end_ns)
@@ -360,10 +370,11 @@ def _criteria_for_load_under_faults(log: RunLog) -> Iterator[tuple[PassCriterion
 
 
 def _find_start_of_faults(log: RunLog) -> int:
-    """Returns the time from which a success counts as one under faults.
+    """Returns the time from which successful operations count as having happened under faults.
 
-    The schedule of a store with roles can begin with a pause. The successes in that pause would be enough for a pass,
-    even if the store never served again after its first fault.
+    That is normally the end of the fault-free period. But if the store has several kinds of nodes (roles), the first
+    fault may come later. Successes before that fault must not count, or a store could pass without ever serving again
+    after it.
     """
     if not log.plan.roles:
         return log.baseline_end_ns
@@ -380,18 +391,18 @@ def _count_successes(log: RunLog, after_ns: int, until_ns: int) -> Counter[Opera
 
 
 def _format_operation_kind(kind: OperationKind) -> str:
-    """Returns a name such as "register read". An operation that is named like its workload appears only once."""
+    """Joins a workload's name and an operation's name, as in "register read". Equal names are not repeated."""
     workload, f = kind
     return f if workload == f else f"{workload} {f}"
 
 
 def _advise_on_load(log: RunLog, kind: OperationKind, after_ns: int, until_ns: int) -> str:
-    """Returns advice on how to change the client load so that more operations of this kind succeed.
+    """Returns advice on changing the client load, so that an operation such as "register read" succeeds more often.
 
     Returns "" if no change would help.
     """
     if not any(type_ == "ok" for *_, type_ in log.completions):
-        return ""  # No operation works at all, and the client errors in the result say why.
+        return ""  # Give no advice, because no operation works at all. The clients' errors in the report say why.
     completed_count = sum(
         (workload, f) == kind and after_ns < end_ns <= until_ns for end_ns, workload, f, _ in log.completions
     )
@@ -402,14 +413,15 @@ def _advise_on_load(log: RunLog, kind: OperationKind, after_ns: int, until_ns: i
     ]
     if 2 * len(failed) <= completed_count:
         return ADVICE_MORE_OPERATIONS
-    # Timeouts indicate an overloaded store only if they happen before the first fault.
+    # If most failures before the first fault were timeouts, the store is overloaded. Later timeouts may be due to
+    # faults.
     if until_ns <= log.baseline_end_ns and 2 * sum(op.timed_out for op in failed) > len(failed):
         return ADVICE_LOWER_RATE
     return ""
 
 
 def _partition_read_criteria(log: RunLog) -> list[PassCriterion]:
-    """Requires successful reads during partitions, because a stale read is possible only then."""
+    """Checks that enough reads succeeded during partitions, which is when stale reads are most likely."""
     periods = _partition_periods(log)
     if not periods:
         return []
@@ -423,7 +435,7 @@ def _partition_read_criteria(log: RunLog) -> list[PassCriterion]:
     minimum = max(1, round(MIN_READ_RATE_SHARE_IN_PARTITIONS * baseline_count * duration_ns / log.baseline_end_ns))
     count = counted_until_ns = 0
     for start_ns, end_ns in sorted(periods):
-        # Partitions may overlap, and a read during two of them must count only once.
+        # Skip the time that an earlier, overlapping partition has covered, so that no read is counted twice.
         uncounted_start_ns = max(start_ns, counted_until_ns)
         count += max(0, bisect_right(read_times, end_ns) - bisect_right(read_times, uncounted_start_ns))
         counted_until_ns = max(counted_until_ns, end_ns)
@@ -432,12 +444,14 @@ def _partition_read_criteria(log: RunLog) -> list[PassCriterion]:
 
 
 def _partition_periods(log: RunLog) -> list[tuple[int, int]]:
-    """Returns the start and end time of each partition that was both installed and healed.
+    """Returns the start and end time of each partition during which reads are expected to succeed.
 
-    An aimed partition is left out, since it may cut off a node without which no read can succeed, such as a database.
+    A partition must have been both installed and healed to be included.
     """
     periods = []
     for fault in log.schedule:
+        # Skip a partition if the user chose its target, or if the store has several kinds of nodes (roles). It may then
+        # cut off a node that every read needs, such as the only database.
         if fault.family != PARTITION.name or ":" in fault.parameters.get(VARIANT_PARAMETER, "") or log.plan.roles:
             continue
         steps = log.steps_by_phase(fault.id)
@@ -447,7 +461,11 @@ def _partition_periods(log: RunLog) -> list[tuple[int, int]]:
 
 
 def _final_read_criteria(log: RunLog) -> list[PassCriterion]:
-    """Requires that every key was read from some node, and that every node served a read of each workload."""
+    """Checks that the reads at the end of the run succeeded.
+
+    Every key must have been read from at least one node. Every node must have served at least one read for each
+    workload.
+    """
     has_final_reads = log.final_read_count > 0
     observed_keys = f"{log.final_read_count - len(log.unread_keys)} answered"
     if log.unread_keys:
@@ -483,19 +501,16 @@ def _final_read_criteria(log: RunLog) -> list[PassCriterion]:
 
 
 def _can_replace_leader(log: RunLog, fault: Fault) -> bool:
-    """Returns whether the nodes that a fault is aimed at have a leader, and the others are a majority without it."""
+    """Returns whether the group of nodes that a fault targets has a leader, and is large enough to elect another."""
     role = log.role_of_fault(fault)
     return role.has_leader and len(role.nodes) >= 3
 
 
 def _election_criteria(log: RunLog) -> list[PassCriterion]:
-    """Requires that at least half of the leader kills were followed by an election in a later term.
-
-    A kill may never start, because the run ends first. If it was waiting for an event, it is ignored. If it had a fixed
-    time, the run still needs at least one election after a kill. Otherwise a very slow run could pass without ever
-    having replaced a leader.
-    """
+    """Checks that killing the leader led to a new election in at least half of the cases, and at least once."""
     started_ids = {fault.id for fault in started_faults(log)}
+    # The run may end before a scheduled kill starts. Ignore such a kill if it was waiting for an event. But keep it if
+    # it had a fixed start time, so that a very slow run cannot pass without ever replacing a leader.
     kills = [
         fault
         for fault in log.schedule
@@ -528,8 +543,7 @@ def _has_kill_forced_election(fault: Fault, log: RunLog) -> bool | None:
     role = log.role_of_fault(fault)
     old_term, old_leader = log.leader_before(kill.at, role)
     if old_leader not in kill.resolved.get("nodes", ()):
-        # The fault was aimed at the leader but killed another node, because the leader was already down. No election
-        # has to follow.
+        # The leader was already down, so the fault killed another node instead. That need not cause an election.
         return None
     if FaultPhase.HEALED in steps:
         end_ns = steps[FaultPhase.HEALED].at
@@ -542,9 +556,9 @@ def _has_kill_forced_election(fault: Fault, log: RunLog) -> bool | None:
 
 
 def _failover_criteria(log: RunLog) -> list[PassCriterion]:
-    """Requires that at least once, a new leader was elected while the old one was paused or partitioned away.
+    """Checks that at least once, a new leader was elected while the old one was paused or partitioned away.
 
-    Only then can two nodes both believe that they lead, so a run without this has not tested for a split brain.
+    Only then can two nodes both believe that they are the leader. Without that, the run has not tested for split brain.
     """
     if not any(isolates_leader(fault) and _can_replace_leader(log, fault) for fault in log.schedule):
         return []

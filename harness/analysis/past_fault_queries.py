@@ -27,8 +27,8 @@ from splitbrain.harness.util.units import SECOND
 
 EXCUSING_FAULT_TYPES = MEMBERSHIP_FAULT_TYPES | {CLOCK.name}
 """A correct node may exit under these faults: it was removed from the cluster, or it cannot trust its clock."""
-# A node that exits up to this long after a fault has ended is still excused by that fault. For example, healing a clock
-# fault sets the clock back to the right time, and that jump can make a node exit too.
+# If a fault gives a node a valid reason to exit, that reason still holds for this long after the fault has ended. For
+# example, healing a clock fault resets the clock, and that jump can make a node exit too.
 EXCUSE_GRACE_NS = 2 * SECOND
 NEVER_INSTALLED_PHASES = frozenset({FaultPhase.NOT_REACHED, FaultPhase.UNSUPPORTED, FaultPhase.FAILED})
 MAX_NAMED_FAULTS = 3
@@ -59,8 +59,8 @@ def _can_excuse_exit(fault: Fault, steps: list[FaultProgress], node: str) -> boo
         return fault.family in EXCUSING_FAULT_TYPES and any(_step_targets_node(step, node) for step in steps)
     if not steps or fault.kind not in COMPOUND_FAULTS:
         return False
-    # A compound fault is a sequence of several faults, which picks its target nodes as it runs. Any node may have been
-    # hit, so only the types of those faults are checked here, and not `node`.
+    # A compound fault is a sequence of faults that choose their targets as they run. Any node may have been hit, so
+    # ignore `node`. Check only whether the sequence contains a fault that allows a node to exit.
     return not EXCUSING_FAULT_TYPES.isdisjoint(COMPOUND_FAULTS[fault.kind].fault_types)
 
 
@@ -118,11 +118,10 @@ def describe_lost_data(log: RunLog, node: str, at_ns: int) -> list[str]:
 
 
 def _data_lost_by_node(step: FaultProgress, node: str) -> dict[str, Any]:
-    """Returns the record of the unsynced data that a node has lost in a power cut.
-
-    A `crash` fault has one target and stores one record, whereas a `power` fault stores a record for each node.
-    """
+    """Returns the details of the unsynced data that a node has lost in a power cut."""
     lost: dict[str, Any] = step.evidence.get("lost") or {}
+    # A `crash` fault, recognized by its "point", hits one node and stores the details directly. A `power` fault stores
+    # them in a dict by node.
     return lost if "point" in step.evidence else lost.get(node, {})
 
 

@@ -1,4 +1,4 @@
-"""Warns before a run if its plan can hardly pass, however the store behaves, or tests less than it could."""
+"""Warns before a run if its options make a pass unlikely even for a correct store, or leave something untested."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from splitbrain.harness.faults.kill import KILL
 from splitbrain.harness.faults.schedule import generate_schedule
 from splitbrain.harness.util.text import join_with_and
 
-# The kind of operation that succeeds least often is the compare-and-set. It takes about this many operations of all
-# kinds to get one successful compare-and-set.
+# About this many operations are needed to get one successful compare-and-set, which is the rarest kind of success.
 OPERATIONS_PER_RAREST_SUCCESS = 10
 
 
 def plan_warnings(plan: Plan, faults: Iterable[Fault]) -> Iterator[str]:
     """Yields warnings about a run that would test too little. Each warning says which option to change."""
-    # `--faults chaos` gets no warnings. It covers the fault types over many runs, and itself reports what is untested.
+    # Do not warn for `--faults chaos`. A single chaos run is not meant to cover every fault type, and chaos has its own
+    # report of what was not tested.
     if CHAOS in plan.faults:
         return
     kills = [fault for fault in faults if fault.family == KILL.name]
@@ -42,9 +42,9 @@ def plan_warnings(plan: Plan, faults: Iterable[Fault]) -> Iterator[str]:
             f" use --time {min_seconds} or longer"
         )
 
-    # To pass, each kind of operation must succeed often enough in two periods: before the faults and during them. That
-    # is the first factor 2. The second is there because a run can be extended to twice its planned duration.
+    # Each kind of operation needs enough successes both before and during the faults, hence the factor 2.
     needed_operations = 2 * MIN_SUCCESSES_PER_KIND * OPERATIONS_PER_RAREST_SUCCESS * len(plan.workloads)
+    # A run can be extended to twice its planned duration, so warn only if even that would be too short.
     if plan.rate and plan.rate * 2 * plan.seconds < needed_operations:
         min_rate = math.ceil(needed_operations / plan.seconds)
         min_seconds = max(min_seconds, math.ceil(needed_operations / plan.rate))

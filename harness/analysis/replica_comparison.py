@@ -21,8 +21,8 @@ from splitbrain.harness.util.units import SECOND
 # Replicas count as stuck only if this many comparisons show the same difference. Elapsed time alone is not enough,
 # because the test machine itself may have stalled.
 MIN_STABLE_ROUNDS = 3
-# The recovery timeout is the time that a store gets to recover after the faults. If the replicas are still changing
-# after this many times that timeout, the comparison gives up without a verdict.
+# If the replicas keep changing, the comparison gives up without a verdict. It waits at most this multiple of the time
+# that a store gets to recover from faults.
 MAX_RECOVERY_TIMEOUTS = 3
 UNREADABLE_REPLICA_TIMEOUT_NS = 3 * SECOND
 MAX_VALUE_LENGTH = 80
@@ -67,7 +67,7 @@ class ReplicaComparison:
         self.summary: str | None = None  # The result as text. It is None until the comparison is over.
 
     def run_round(self, now_ns: int) -> None:
-        """Reads every replica once, and sets `summary` if no further round is needed."""
+        """Reads all replicas once and compares them. Sets `summary` if the comparison has reached its result."""
         states = {node: state for node in self._nodes if (state := self._read_replica(node)) is not None}
         differences = find_differences(states)
         if differences and not self._contains_client_keys(states):
@@ -89,10 +89,10 @@ class ReplicaComparison:
             self.summary = "the replicas could not be compared, because they kept changing"
 
     def _is_differing_replica_unreadable(self, states: Mapping[str, Mapping[str, Any]], now_ns: int) -> bool:
-        """Returns whether to skip this round, because a replica from an earlier difference cannot be read right now.
+        """Returns whether to postpone the comparison, because a replica that had different data is now unreadable.
 
-        Without that replica, the others might agree, and the difference would wrongly seem to be gone. Rounds are
-        skipped for at most the recovery timeout.
+        Without that replica, the others might agree, and the difference would wrongly seem to be gone. The comparison
+        waits for the replica no longer than the store's recovery timeout.
         """
         compared = {node for values in self._differences.values() for node in values}
         if compared <= states.keys():
@@ -100,12 +100,12 @@ class ReplicaComparison:
         return not compared <= states.keys() and now_ns - self._all_read_ns < self._recovery_ns
 
     def _contains_client_keys(self, states: Mapping[str, Mapping[str, Any]]) -> bool:
-        """Returns whether the replicas' states look like stored data, because they contain a key that the clients used.
+        """Returns whether the replicas' states contain at least one key that the clients used.
 
-        Older adapters may return a node's status from `local_state` instead of its data. Statuses differ between
-        healthy nodes, so they must not be compared. A substring match is enough, because the store may add a prefix to
-        keys.
+        If not, the states are probably not stored data, and must not be compared. An older adapter's `local_state` may
+        return a node's status instead, which differs even between healthy nodes.
         """
+        # Match substrings, because the store may add a prefix to keys.
         return any(used in key for state in states.values() for key in state for used in self._used_keys)
 
     def _describe_agreement(self, states: Mapping[str, Mapping[str, Any]]) -> str:

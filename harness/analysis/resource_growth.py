@@ -1,11 +1,13 @@
-"""Checks that the memory and disk usage of nodes that take snapshots stay bounded during a long run.
+"""Checks for memory and disk leaks in long runs of a store that takes snapshots.
 
-A store may grow with its data, but not with its history. The check compares the last third of a run with the second
-third, because caches and logs are still filling during the first. A restart resets a node's memory, so kills could hide
-a leak. The longest-lived process of each node is therefore compared in the same way.
+Usage may grow with the amount of data, but not with the number of past operations. The check compares the last third of
+the run with the middle third. The first third is skipped, because caches and logs are still filling up.
 
-Growth makes a run inconclusive. It is not a violation, because the protocol implies no bound and an allocator may keep
-freed memory. A run with too few samples is inconclusive too.
+Restarts reset a node's memory, and so could hide a leak. The check therefore also looks at each node's longest-lived
+process, and compares the last two thirds of that process's lifetime.
+
+Growth makes a run inconclusive rather than a violation, because the protocol sets no limit and an allocator may keep
+freed memory. A run with too few measurements is inconclusive too.
 """
 
 from __future__ import annotations
@@ -24,8 +26,9 @@ from splitbrain.harness.faults.force_snapshot import SHORT_LOG_LIMITS, SNAPSHOT
 
 MIN_RUN_SECONDS = 120.0  # A shorter run says nothing about growth.
 MIN_SAMPLES_PER_THIRD_OF_RUN = 10
-# To find a leak within one process, its lifetime is split into thirds, whose memory usage is compared. Each third needs
-# this many samples. The number is low, because under frequent kills a process rarely lives longer than half a minute.
+# To find a leak within one process, its lifetime is split into thirds, and the last two are compared. Each needs this
+# many memory measurements. The number is low, because a frequently killed process rarely lives longer than half a
+# minute.
 MIN_SAMPLES_PER_THIRD_OF_PROCESS = 8
 # A node's median memory usage may grow by this fraction without counting as a leak, because the clients keep adding
 # data.
@@ -83,7 +86,8 @@ def check_resource_growth(lines: Iterable[Mapping[str, Any]], plan: Plan) -> Res
     memory = {node: usage.rss for node, usage in nodes.items()}
     disk = {node: usage.data for node, usage in nodes.items()}
     process_memory = {node: usage.rss_of_longest_process for node, usage in nodes.items()}
-    # All nodes run the same code. If some are killed too often to reveal a leak, the other nodes are enough.
+    # Skip nodes whose processes were all too short-lived to reveal a memory leak. All nodes run the same code, so a
+    # leak would also show on the remaining nodes.
     long_lived = {
         node: growth for node, growth in process_memory.items() if growth.samples >= MIN_SAMPLES_PER_THIRD_OF_PROCESS
     }

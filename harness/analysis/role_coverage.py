@@ -1,4 +1,4 @@
-"""Counts the faults that have hit each role, so that a pass can say which roles it has not tested."""
+"""Counts the faults that hit each kind of node (role), so that the report can say which kinds were not tested."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ FaultsByRole = dict[str, dict[str, int]]
 
 
 def count_faults_by_role(log: RunLog) -> FaultsByRole:
-    """Returns the counts for a store with roles, including zeros. For any other store the result is empty."""
+    """Counts how often each type of fault hit each kind of node (role), such as the database or the cache.
+
+    Counts of zero are included. The result is empty if the store's adapter declares no roles.
+    """
     counts = {role.name: dict.fromkeys(log.fault_types, 0) for role in log.plan.roles}
     for fault in log.schedule:
         step = log.steps_by_phase(fault.id).get(FaultPhase.TOOK_EFFECT)
@@ -28,7 +31,10 @@ def count_faults_by_role(log: RunLog) -> FaultsByRole:
 
 
 def _has_hit_role(fault: Fault, step: FaultProgress, role: RoleLayout) -> bool:
-    """Returns whether a fault has hit a role. The isolation of a node counts only for the role of that node."""
+    """Returns whether a fault has hit at least one node of the given kind (role).
+
+    A partition that isolates one node hits only that node, and not the nodes that lose contact with it.
+    """
     if aimed_role := fault.parameters.get(ROLE_PARAMETER):
         return bool(aimed_role == role.name)
     if fault.kind == BETWEEN_SIDES:
@@ -48,7 +54,10 @@ def sum_faults_by_role(counts_of_runs: Sequence[FaultsByRole]) -> FaultsByRole:
 
 
 def describe_roles_never_hit(faults_by_role: FaultsByRole) -> list[str]:
-    """Returns a line for each role that some of the run's fault types have never hit, such as "cache, by kill"."""
+    """Returns a report line for each kind of node (role) that was never hit by one of the run's fault types.
+
+    For example, the line "cache, by kill faults" means that no cache node was ever killed.
+    """
     lines = []
     for role, counts in faults_by_role.items():
         missing_types = [fault_type for fault_type, count in counts.items() if not count]

@@ -1,7 +1,9 @@
-"""Defines the run log, in which the loop records what it observes, and simple queries on that log.
+"""Defines `RunLog`, which records everything that the harness observes during a run, and queries on that log.
 
-The loop and the runner fill the log. The loop also updates the schedule and the periods if it delays or adds faults.
-The analysis only reads the log. Times are nanoseconds by the cluster's clock, counted from the start of the run.
+The harness fills the log while it runs the test. If it delays or adds faults, it also updates the fault schedule in the
+log. The later analysis only reads the log.
+
+Times are nanoseconds on the cluster's clock, counted from the start of the run.
 """
 
 from __future__ import annotations
@@ -64,8 +66,8 @@ class RunLog(msgspec.Struct):
     # The clients run without any faults until this time. With `--faults chaos` there is no such period, and this is 0.
     baseline_end_ns: int
     faults_end_ns: int
-    # A run that has tested too little may be extended with extra faults, which moves `faults_end_ns`. This field then
-    # keeps the original value. Replays and shrinking also set it, to forbid an extension. Otherwise it is 0.
+    # The original value of `faults_end_ns`, if the run was extended with extra faults because it had tested too little.
+    # Otherwise this is 0. Replays, including those for shrinking, set it from the start to prevent any extension.
     planned_faults_end_ns: int = 0
     fault_types: tuple[str, ...] = ()  # A pass requires a fault of each of these types.
     # The fault types that `--faults chaos` has left out, because they do not work on this machine.
@@ -88,7 +90,8 @@ class RunLog(msgspec.Struct):
     fault_steps: list[FaultProgress] = []
     faults_delayed: bool = False  # Whether any fault was delayed to let the cluster recover.
     crash_visits: list[CrashAttempt] = []
-    # The file system calls of the store at which a `crash` fault can kill a node. Some may be known from earlier runs.
+    # The store's file system calls at which a `crash` fault can kill a node. The list may include calls that were
+    # discovered in earlier runs.
     crash_points: list[PointSummary] = []
 
     # The following fields record what happened to the nodes.
@@ -116,15 +119,17 @@ class RunLog(msgspec.Struct):
     simulated_ns: int = 0  # `simulated_ns` is the virtual time that a simulated run took.
     trace_hash: str = ""  # `trace_hash` is a digest of all events of a simulated run.
 
-    # These inputs of the analysis are added when the run is over.
+    # The following fields are filled in after the run has ended, for the analysis to use.
     history: list[dict[str, Any]] = []
-    # For operations whose `node` in the history is not the responder: the node that responded, or "" if it is unknown.
+    # The history sometimes names the wrong node for an operation. This maps the id of each such operation to the node
+    # that really responded, or to "" if that node is unknown.
     responders: dict[str, str] = {}
     # `node_events` holds the protocol events of each node, if they are to be checked.
     node_events: Mapping[str, EventSource] = {}
     node_logs: NodeLogs | None = None
     node_data_dir: Path | None = None  # `node_data_dir` is the folder that contains `<node>/data` for each node.
-    # `resource_samples` holds the lines of cluster.jsonl, if the run needs a resource check.
+    # The lines of cluster.jsonl, which include measurements of memory and disk usage. Only the check for leaks needs
+    # them.
     resource_samples: list[dict[str, Any]] = []
 
     @property
@@ -153,7 +158,7 @@ class RunLog(msgspec.Struct):
         return any(finding.check in NODE_FAILURE_CHECKS for finding in self.findings)
 
     def elections_in(self, role: RoleLayout) -> list[tuple[int, str, int]]:
-        """Returns the elections among the nodes of a role. Each role counts its own terms."""
+        """Returns the elections within one group of nodes (role), such as a shard. Each group has its own terms."""
         return [(at_ns, node, term) for at_ns, node, term in self.elections if node in role.nodes]
 
     def leader_before(self, at_ns: int, role: RoleLayout) -> tuple[int, str]:
@@ -190,9 +195,11 @@ class RunLog(msgspec.Struct):
 def create_run_log(plan: Plan, faults: tuple[Fault, ...], periods: tuple[int, int, int] = (0, 0, 0)) -> RunLog:
     """Creates the empty log of a new run.
 
-    `periods` lets a replay copy the timing of an original run that was extended with extra faults. It holds three
-    times: when the faults begin, when they end, and when they were planned to end before the extension. A 0 selects the
-    default.
+    A replay passes `periods` to copy the timing of the original run. It holds three times, and 0 selects the default:
+
+    1. When the faults begin.
+    2. When the faults end.
+    3. The originally planned end of the faults, if the run was extended with extra faults.
     """
     baseline_end_ns, faults_end_ns, planned_faults_end_ns = periods
     if CHAOS in plan.faults:
@@ -210,7 +217,7 @@ def create_run_log(plan: Plan, faults: tuple[Fault, ...], periods: tuple[int, in
 
 
 def schedule_with_actual_fault_times(log: RunLog) -> tuple[Fault, ...]:
-    """Returns the schedule that repeats the run. If faults were delayed, it has the times that they really had."""
+    """Returns the fault schedule for replaying this run. Delayed faults get their actual start and end times."""
     if not log.faults_delayed:
         return log.schedule
     faults = []
@@ -253,10 +260,9 @@ def find_last_crash_fault(log: RunLog, node: str, until_ns: float = math.inf) ->
 
 
 def has_served_since_last_heal(log: RunLog, now_ns: int, grace_ns: int = 0) -> bool:
-    """Returns whether any operation has succeeded since the last fault was healed.
+    """Returns False if the store seems stuck since the last fault was healed.
 
-    The store gets `grace_ns` after that heal to recover. Until that time has passed, the result is True even without a
-    success.
+    The store seems stuck if no operation has succeeded since then, although at least `grace_ns` has passed.
     """
     last_heal_ns = max((step.at for step in log.fault_steps if step.phase == FaultPhase.HEALED), default=0)
     recent_completions = log.completions[-RECENT_COMPLETIONS:]
@@ -265,7 +271,11 @@ def has_served_since_last_heal(log: RunLog, now_ns: int, grace_ns: int = 0) -> b
 
 
 def has_live_leader(log: RunLog) -> bool:
-    """Returns whether no role's latest leader has been killed since its election. True for a leaderless store."""
+    """Returns whether the most recently elected leader is still alive, meaning that no fault has killed it.
+
+    If the store has several leaders, such as one for each shard, all of them must be alive. The result is False before
+    the first election, and True for a store that has no leaders.
+    """
     return all(_has_live_leader_in_role(log, role) for role in log.plan.topology.roles_with_leader)
 
 

@@ -1,14 +1,15 @@
-"""Turns panics, failed assertions and sanitizer reports in the nodes' output into findings.
+"""Searches the nodes' output for panics, failed assertions and sanitizer reports, and turns them into findings.
 
-A report does not count in these cases:
+An error is ignored in these cases:
 
-- The process was exposed to a fault under which a correct node may exit, such as a failed sync.
-- The node had a wrong clock or was out of the cluster, or one of its files had been damaged.
-- The report may be a deliberate abort, and the store is designed to fail fast or the process never served. Such exits
-  are checked separately
-  (`harness/analysis/node_exits.py`).
-- The adapter's `log_ignore` matches the report.
-- The node wrote the report while the cluster was being shut down.
+- The process was exposed to a fault under which a correct node may exit, such as a failed fsync.
+- The node had a wrong clock, had been removed from the cluster, or had a corrupted file.
+- The error looks like a deliberate abort, in a store that is designed to fail fast.
+- The error looks like a deliberate abort, in a process that never began to serve.
+- The adapter's `log_ignore` matches the error.
+- The node wrote the error while the cluster was being shut down.
+
+`node_exits.py` separately checks the exits that follow deliberate aborts.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ MAX_REPORTS_PER_SPAN = 1000  # If a node floods its log with errors, the first o
 
 
 class LoggedError(msgspec.Struct, frozen=True):
-    """An error in a node's output that no injected fault justifies, with the node that wrote it."""
+    """An error that a node has logged, and that cannot be put down to an injected fault."""
 
     at_ns: int
     node: str
@@ -62,9 +63,9 @@ def record_node_log_positions(
 
 
 def find_error_of_unresponsive_node(log: RunLog) -> tuple[str, str] | None:
-    """Returns (node, error) for a node that runs but does not respond, or None if no logged error explains that.
+    """Searches the logs of unresponsive nodes for an error that may explain why they do not respond.
 
-    Errors that a healthy node has logged too are considered harmless and skipped.
+    Returns the first (node, error), or None. An error is skipped as harmless if a healthy node has logged it too.
     """
     if log.node_logs is None:
         return None

@@ -1,11 +1,11 @@
-"""Determines the role that a node had when it served a read: leader, new leader, deposed leader, follower or restarted.
+"""Determines the role that a node had when it served a stale read, such as leader, deposed leader or follower.
 
-Stale reads from nodes in different roles usually come from different bugs, so they are reported separately. This works
-for any store whose leaders are known.
+The other two roles are a newly elected leader and a node that has just restarted. Stale reads from different roles
+usually come from different bugs, so they are reported separately. This works for any store whose leaders are known.
 
-One bug can cover several roles. If followers serve reads from their local state, then so do deposed leaders and
-restarted nodes. So may a new leader: elections are reported late, so it may not have been the leader yet, or it may
-still lag behind. But that bug cannot explain a stale read from a healthy leader.
+One bug can show in several roles, though. Suppose that followers serve reads from their local state. Then deposed
+leaders and restarted nodes serve stale reads too. A new leader may do the same, because it may still lag behind, or the
+time of its election may be inexact. Only stale reads from an established leader would point to a second bug.
 """
 
 from __future__ import annotations
@@ -85,7 +85,7 @@ class NodeRoles:
 
 
 def was_elected_during_operation(elected_ns: int, start_ns: int, end_ns: int, time_scale: float) -> bool:
-    """Returns whether the leader was elected during or close to the operation from `start_ns` to `end_ns`.
+    """Returns whether an election happened during, or close to, the operation from `start_ns` to `end_ns`.
 
     An election before the start of the run does not count.
     """
@@ -94,10 +94,10 @@ def was_elected_during_operation(elected_ns: int, start_ns: int, end_ns: int, ti
 
 
 def deduplicate_roles_by_root_cause(roles: Iterable[str]) -> list[str]:
-    """Returns one role for each separate bug behind a run's stale reads, the most frequent role first.
+    """Takes the role of the serving node for each stale read, and returns the roles that point to separate bugs.
 
-    `roles` has one item per stale read: the role of the node that served it. For example, if both "follower" and
-    "deposed-leader" occur, only "follower" is returned, because one bug explains both.
+    The most frequent role comes first. For example, "follower" and "deposed-leader" are reduced to "follower". If
+    followers serve reads without checking with the leader, deposed leaders will do so too.
     """
     counts = Counter(roles)
     explained = {other for role in counts for other in EXPLAINED_ROLES.get(role, ())}

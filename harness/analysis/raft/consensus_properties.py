@@ -1,9 +1,11 @@
-"""Summarizes a run by the textbook properties of consensus, with the evidence for each, for `checks/promises.json`.
+"""Summarizes which textbook properties of consensus a run has shown, such as agreement and validity.
 
-The summary is for readers. The outcome of a run comes from the other checks, which are stricter, with one exception:
-the built-in store must reject updates where it has no majority. If one of its nodes receives and acknowledges an update
-while it is partitioned into a minority, that is a violation even if the history is linearizable. Other stores may have
-good reasons to do so, such as a fixed primary, so for them this is only reported.
+The summary is saved as `checks/promises.json` for people to read. It does not decide the run's outcome, because other
+checks are stricter.
+
+There is one exception. If a node of the built-in store acknowledges an update while it is cut off from the majority,
+that is a violation, even if the history is linearizable. For other stores this is only reported, because it may be by
+design, for example with a fixed primary.
 """
 
 from __future__ import annotations
@@ -307,11 +309,13 @@ def _evaluate_minority_writes(
 def _find_minority_periods(log: RunLog) -> Iterator[tuple[int, int, frozenset[str]]]:
     """Yields (start, end, nodes) for each period in which a group of nodes was certainly cut off from a majority.
 
-    Nothing is yielded if the membership can change, as it can under chaos, because the majority is then unknown.
+    Yields nothing for runs in which the cluster's membership may change, including all runs with `--faults chaos`. It
+    is then unknown which nodes form a majority.
     """
     if not log.baseline_end_ns or any(fault.family == MEMBERS.name for fault in log.schedule):
         return
-    # On a real cluster, a partition is certain only from the time at which connectivity checks have confirmed it.
+    # On a real cluster, a partition takes time to install. So count it only from the moment at which connectivity
+    # checks confirmed it.
     start_phase = FaultPhase.INSTALLED if log.capabilities.installs_faults_instantly else FaultPhase.TOOK_EFFECT
     for fault in log.schedule:
         if fault.family != PARTITION.name or fault.kind not in SYMMETRIC_PARTITION_KINDS:
@@ -327,10 +331,10 @@ def _find_minority_periods(log: RunLog) -> Iterator[tuple[int, int, frozenset[st
 
 
 def _earliest_heal_start_ns(fault: Fault, healed_ns: int) -> int:
-    """Returns the time until which the fault was certainly still in full effect.
+    """Returns the earliest time at which the healing of a fault may have begun.
 
-    `healed_ns` is when healing had finished. Healing is assumed to take at most one second, so it may have begun a
-    second earlier, or at the fault's planned end if that is earlier still.
+    `healed_ns` is when the healing had finished, and healing is assumed to take at most one second. If the fault's
+    planned end is more than a second before `healed_ns`, the planned end is returned.
     """
     if isinstance(fault.until, int):
         return min(healed_ns - SECOND, fault.until)
@@ -386,7 +390,7 @@ def _evaluate_durability(log: RunLog, lists: OperationsByObject) -> ConsensusPro
 
 
 def _count_total_outages(log: RunLog) -> int:
-    """Counts the faults that took down all nodes of a cluster with several nodes at the same time."""
+    """Counts the faults that took down all nodes at once. Returns 0 for a single-node cluster."""
     node_count = len(log.plan.node_ids)
     if node_count <= 1:
         return 0

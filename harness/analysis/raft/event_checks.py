@@ -50,9 +50,9 @@ def _check_recovered_term_and_vote(cluster: ReplayedCluster, node: ReplayedNode,
 def _check_recovered_log(cluster: ReplayedCluster, node: ReplayedNode, event: EventLine) -> None:
     durable = node.durable_prefixes[-1]
     if event.last == event.snapshot > node.snapshot_index:
-        # The node restarts with a log that ends at a newer snapshot than any it has reported. So it stored a snapshot
-        # from the leader, and died before it could report that. Such a snapshot rightly replaces the old log, so forget
-        # that log.
+        # The node has restarted with a newer snapshot than its events have shown. It must have received that snapshot
+        # from the leader, and died before logging the event. Such a snapshot replaces the node's Raft log, so do not
+        # expect the old entries to survive.
         node.durable_prefixes = []
     elif event.last < durable.index:
         message = f"{node.id} starts with a log up to index {event.last}; its disk had index {durable.index}"
@@ -117,7 +117,8 @@ def _check_elected_leader(cluster: ReplayedCluster, node: ReplayedNode, event: E
     for voter_id in event.votes:
         voter = cluster.nodes.get(voter_id)
         if voter is not None and voter.durable_term < term:
-            # The leader has received this vote, so it must be on the voter's disk even if the voter never reported it.
+            # A node saves its vote to disk before it sends the vote. The leader has received this vote, so treat it as
+            # saved, even if the voter's event log does not say so.
             voter.durable_term = term
             voter.durable_vote = node.id
     if event.digest:
@@ -133,8 +134,8 @@ def _check_leader_completeness(cluster: ReplayedCluster, leader: ReplayedNode, e
             f" in earlier terms {committed_index} was committed",
         )
         return
-    # Each digest is a hash of the whole log up to its index. So it is enough to compare one digest: the one at the
-    # highest index that some node has reported as committed.
+    # A digest is a hash of the whole log up to some index. So one comparison is enough, at the highest index that some
+    # node has reported as committed.
     for prefix in reversed(leader.log_prefixes):
         if prefix.index > committed_index:
             continue
@@ -252,7 +253,11 @@ def _check_configuration_change(cluster: ReplayedCluster, node: ReplayedNode, ev
 
 
 def _is_joint_consensus_step(previous_groups: VoterGroups, new_groups: VoterGroups) -> bool:
-    """Returns whether the change keeps the voters, leaves a joint configuration, or enters one (thesis 4.3)."""
+    """Returns whether a change of voters is allowed under joint consensus (Raft thesis, section 4.3).
+
+    The voters may stay the same, go from the old set to a joint configuration, or go from a joint configuration to its
+    new set.
+    """
     previous = tuple(frozenset(group) for group in previous_groups)
     new = tuple(frozenset(group) for group in new_groups)
     enters_joint = len(previous) == 1 and new[1:] == previous

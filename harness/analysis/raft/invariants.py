@@ -1,12 +1,13 @@
 """Checks Raft's invariants on the nodes' event logs after a run, independently of the clients' history.
 
-Clients rarely see a wrong commit, because most such operations never get a response. But each node logs its votes,
-appends, truncations and commits, together with a chained digest of its log, and equal digests mean equal logs.
+Clients rarely notice a wrongly committed entry, because its operation usually gets no response. The nodes' own events
+show more: each node logs its votes, appends, truncations and commits. Events include a hash (digest) of the Raft log,
+so that the logs of two nodes can be compared.
 
 The rules have the same names as the simulator's invariants. Section numbers refer to the Raft paper, or to Ongaro's
 thesis where that is stated.
 
-election-safety         At most one leader is elected in a term, and no node follows another one in it (figure 3).
+election-safety         A term has at most one leader, and no node follows a different one in that term (figure 3).
 vote-quorum             A leader has the votes of a majority (5.2).
 one-vote-a-term         A node votes once per term, even across restarts. A candidate votes for itself (5.2).
 up-to-date-vote         No node votes for a candidate whose log is less up to date than its own (5.4.1).
@@ -23,13 +24,15 @@ promise-kept            A durable term, vote and log are still there after a res
 monotonic               Term and commit index never fall while a process runs.
 form                    Logs have no gaps, terms never fall along a log, and no node commits beyond its log.
 
-A node writes its events before any message or disk write that depends on them, so a kill never loses an event that a
-peer could know about. All timestamps come from one machine's clock, so causes precede their effects; only the quorum
-checks rely on that order. If an older build does not write an event, the checks that need it are skipped. Bugs in
-leadership transfers show up in the votes, and bugs in leases show up in the clients' history.
+A node logs each event before it sends a message or writes to disk because of that event. So even after a kill, its log
+has every event that a peer could know about. All timestamps come from one machine's clock, so causes precede their
+effects. Only the quorum checks rely on that order.
 
-If a node's event log may have gaps, the verdict is at best "unknown". A violation then counts only if two events prove
-it on their own.
+If an older build does not log some kind of event, the checks that need it are skipped. Leadership transfers and leases
+have no rules here: their bugs show up in the votes and in the clients' history, respectively.
+
+If a node's event log may have gaps, the verdict is at best "unknown". A violation is then reported only if missing
+events cannot explain it, such as two leaders in one term.
 """
 
 from __future__ import annotations
@@ -78,7 +81,10 @@ class RaftCheck(msgspec.Struct):
 
 
 def find_event_files(nodes_dir: Path) -> dict[str, EventSource]:
-    """Returns `<nodes_dir>/<node>/events.jsonl` for each node folder, or an empty log if that file is missing."""
+    """Maps each node to the path of its event log, `<nodes_dir>/<node>/events.jsonl`.
+
+    If that file is missing, the node gets b"" instead, which is read as an empty log.
+    """
     nodes = sorted(path.name for path in nodes_dir.iterdir() if path.is_dir())
     files = {node: nodes_dir / node / "events.jsonl" for node in nodes}
     return {node: file if file.is_file() else b"" for node, file in files.items()}
@@ -126,7 +132,11 @@ def check_raft_events(sources: Mapping[str, EventSource]) -> RaftCheck:
 
 
 def _select_certain_findings(cluster: ReplayedCluster) -> list[Finding]:
-    """Returns the findings that are certain. If a node's event log is incomplete, some may be false alarms."""
+    """Returns the violations that were found, except those that missing events could have caused.
+
+    If a node's event log has gaps, only violations that two logged events prove by themselves are kept, such as two
+    leaders in one term.
+    """
     findings = list(cluster.findings_by_rule.values())
     if not cluster.commits.nodes_with_gaps:
         return findings

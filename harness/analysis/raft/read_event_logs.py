@@ -17,8 +17,8 @@ from pathlib import Path
 import msgspec
 
 UNKNOWN = -1
-# A node logs "events-late" when its event pipe is almost full, and "events-whole" when it has caught up.
-# Each new process of a node logs "ready".
+# These events reveal whether a node's event log has gaps. A node logs "events-late" when the pipe for its events is
+# almost full, and "events-whole" when it has caught up. It logs "ready" after each start.
 BUFFERING_EVENT_KINDS = frozenset({"events-late", "events-whole", "ready"})
 
 EventSource = Path | bytes
@@ -95,7 +95,7 @@ class ReportedCommits:
     def __init__(self, sources: Mapping[str, EventSource]) -> None:
         self.first_conflict: tuple[int, str] | None = None
         self.nodes_with_gaps: list[str] = []
-        # Maps each committed index to its digest and to the node whose report was read first.
+        # Maps each committed index to (hash of the log up to that index, first node seen to commit that index).
         self._reports_by_index: dict[int, tuple[str, str]] = {}
         highest_commit_by_term: dict[int, int] = {}
         for node, source in sources.items():
@@ -106,8 +106,8 @@ class ReportedCommits:
                     term = event.own_term
                     highest_commit_by_term[term] = max(event.index, highest_commit_by_term.get(term, 0))
                 elif event.kind in BUFFERING_EVENT_KINDS:
-                    # While its event pipe is full, a node keeps events in memory. If it restarts in that state (the new
-                    # process logs "ready"), those events are lost.
+                    # A node that cannot write its events fast enough buffers them in memory. A "ready" event means that
+                    # the node has restarted, so any events that were still buffered are lost.
                     if event.lost > 0 or (is_buffering and event.kind == "ready"):
                         has_lost_events = True
                     is_buffering = event.kind == "events-late"
@@ -137,9 +137,9 @@ class ReportedCommits:
         return index, self._reports_by_index[index][0]
 
     def is_committed(self, index: int, digest: str) -> bool | None:
-        """Returns whether the log that was committed up to `index` has this digest.
+        """Returns whether `digest` equals the hash of the committed log from its first entry up to `index`.
 
-        Returns None if no node has reported a commit at exactly this index.
+        Returns None if that hash is unknown, because no node has logged a commit at exactly this index.
         """
         report = self._reports_by_index.get(index)
         return None if report is None else report[0] == digest

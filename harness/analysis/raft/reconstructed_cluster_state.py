@@ -21,11 +21,11 @@ DIGESTS_BETWEEN_PRUNINGS = 200_000
 
 
 class RaftEventMarker(msgspec.Struct, frozen=True):
-    """Marks the event that showed a violation, or the first election.
+    """The time and node of a notable Raft event: either the run's first election, or an event that broke a rule.
 
     Attributes:
         t: The time of the event in nanoseconds, on the clock that all nodes share.
-        message: The description of the violation. For an election, it is the term.
+        message: The election's term, or a description of the violation.
     """
 
     t: int
@@ -44,16 +44,16 @@ class LogPrefix(msgspec.Struct, frozen=True):
 
 @dataclass(slots=True)
 class ReplayedNode:
-    """Holds what one node's events have shown so far.
+    """The state of one Raft node, as reconstructed from its events so far.
 
     Attributes:
         candidate_term: The last term in which the node was a candidate.
-        recent_voter_groups: The node's last two configurations. Without any, all nodes count as voters.
-        log_prefixes: Recent ends of the node's log, in ascending order.
+        recent_voter_groups: The node's last two configurations. If this is empty, all nodes count as voters.
+        log_prefixes: Hashes of the node's log up to each of several recent indexes, in ascending order.
         configuration_index: The index of the configuration in use. It is UNKNOWN just after a restart or a snapshot.
         durable_term: The term that is known to be on the node's disk.
         durable_vote: The vote that is known to be on the node's disk.
-        durable_prefixes: Recent ends of the log that is known to be on the node's disk, in ascending order.
+        durable_prefixes: Like `log_prefixes`, but only for entries that are known to be on the node's disk.
         snapshot_index: The last index of the newest snapshot on the node's disk.
     """
 
@@ -74,7 +74,7 @@ class ReplayedNode:
 
 
 def append_to_bounded_prefix_list(prefixes: list[LogPrefix], prefix: LogPrefix) -> None:
-    """Appends a prefix, and drops the oldest ones once the list has grown too long."""
+    """Appends the hash of a Raft log's prefix to a list. Drops the oldest items if the list has grown too long."""
     prefixes.append(prefix)
     if len(prefixes) > 2 * RETAINED_LOG_POSITIONS:
         del prefixes[:RETAINED_LOG_POSITIONS]
