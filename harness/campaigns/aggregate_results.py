@@ -28,11 +28,11 @@ from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.stats import Estimate, wilson_interval
 from splitbrain.harness.util.text import format_count
 
-# The most distinct error messages that are kept, per configuration, for runs that were inconclusive or could not start.
+# For each configuration, keep at most this many different error messages from runs that ended without a verdict.
 MAX_NO_RESULT_REASONS = 20
-# The threshold for clustering failures: at a larger cosine distance, two failures count as having different causes. A
-# distance of 0 means that they show the same symptoms, and 1 that they share none. `benchmarks/triage.py` measures how
-# well this threshold works.
+# Two failures count as having different causes if the cosine distance between their symptoms exceeds this. A distance
+# of 0 means that they show the same symptoms, and 1 that they share none. `benchmarks/triage.py` measures how well this
+# threshold works.
 MAX_DISTANCE_WITHIN_CAUSE = 0.7
 
 
@@ -57,13 +57,13 @@ class FailureBucket(msgspec.Struct):
     cell: int
     example: FailureExample
     runs: int = 0
-    # One bug can show different symptoms, depending on timing. So failing runs are simulated again with other random
-    # timing, and this counts how often each symptom appeared. Failures with similar counts probably share a cause.
+    # How often each symptom appeared when the failing runs were simulated again with other random timing. One bug can
+    # show several symptoms, so failures with similar counts probably share a cause.
     variant_signatures: Counter[str] = msgspec.field(default_factory=Counter)
 
 
 class FailureGroup(msgspec.Struct):
-    """The failures that probably have the same cause. The group is named after its most frequent symptom."""
+    """A group of failures that probably have the same cause. The group is named after its most frequent symptom."""
 
     buckets: list[FailureBucket]
 
@@ -139,8 +139,8 @@ class CellTally(msgspec.Struct):
     def decide_outcome(self, cell: Cell, known_signatures: Container[str]) -> Outcome:
         """Returns the worst outcome among the runs of one campaign configuration, ignoring known failures.
 
-        With many seeds, some runs are inconclusive only because too little happened in them. Such runs are ignored too,
-        as long as more than half of all runs were conclusive.
+        Among many random runs, a few will be inconclusive just because too little happened in them. Those runs are
+        ignored too, as long as more than half of all runs ended in a pass or a violation.
         """
         outcomes = {outcome for outcome in Outcome if self.outcomes[outcome]} - {Outcome.VIOLATION}
         if any(signature not in known_signatures for signature in self.violations):
@@ -170,7 +170,7 @@ class CampaignResults:
 
     @property
     def run_count(self) -> int:
-        """Returns the number of finished runs. Each seed counts as one run, also if a job has many seeds."""
+        """Returns the number of finished runs in the campaign. Every simulated seed counts as a run of its own."""
         return sum(tally.run_count for tally in self.tallies)
 
     @property
@@ -227,8 +227,9 @@ class CampaignResults:
         )
         bucket = self.buckets.setdefault((result.cell, signature), FailureBucket(signature, result.cell, example))
         bucket.runs += 1
-        # A simulated failure has been repeated with other timing, to see which other symptoms the same bug causes.
-        # Those symptoms are added here. A failure that was not repeated adds only its own symptom.
+        # Count the symptoms of this failure, which are later used to group failures by cause. A simulated failure may
+        # have been rerun with other random timing, so include the symptoms of those reruns. Without reruns, there is
+        # just one symptom.
         bucket.variant_signatures.update(result.variant_signatures.get(plain_signature, {signature: 1}))
         if run_folder and (not bucket.example.run or example.operation_count < bucket.example.operation_count):
             bucket.example = example
@@ -267,8 +268,8 @@ class CampaignResults:
             if len(bucket.variant_signatures) > 1:
                 signature_counts.append(bucket.variant_signatures)
             elif general_signature in all_signatures:
-                # A signature gets a suffix if the node had just restarted. If the same failure also occurred without
-                # that suffix, it does not depend on a restart. So both forms count as the same symptom.
+                # Treat a label such as "stale-read/restarted" as "stale-read", if that plain label also occurred. The
+                # failure evidently does not depend on a restart.
                 signature_counts.append({general_signature: 1})
             else:
                 signature_counts.append({bucket.signature: 1})
@@ -278,10 +279,13 @@ class CampaignResults:
         return sorted(map(FailureGroup, buckets_by_cause.values()), key=lambda group: (-group.run_count, group.id))
 
     def estimate_failure_rate(self, group: FailureGroup) -> Estimate:
-        """Estimates the fraction of runs that have a failure. Configurations that never had the failure are ignored."""
+        """Estimates the fraction of runs that show the failures in `group`.
+
+        Only the configurations in which those failures occurred at least once are counted.
+        """
         total_runs = sum(self.tallies[index].run_count for index in group.cell_indexes)
-        # `group.run_count` counts a run once for each of the group's symptoms that the run showed. It can therefore
-        # exceed the number of runs, and is capped to keep the rate at or below 100 %.
+        # A run that showed two of the failures in `group` is counted twice in `group.run_count`. So cap the count, to
+        # keep the rate at or below 100 %.
         return wilson_interval(min(group.run_count, total_runs), total_runs)
 
 

@@ -68,7 +68,7 @@ class CommitPosterior:
         for index in range(len(current)):
             if index in self.untestable:
                 continue
-            # The probability that a bad commit passes all runs, for each possible failure rate.
+            # The probability that all `runs` runs pass although the commit is bad, for each possible failure rate.
             all_pass = np.append((1 - FAILURE_RATES) ** runs, all_pass_with_varying_rate[index])
             after_passing = np.where(np.arange(len(current))[:, None] <= index, joint * all_pass, joint).sum(axis=1)
             after_failing = current - after_passing
@@ -79,14 +79,15 @@ class CommitPosterior:
         return best_index
 
     def find_credible_set(self, confidence: float) -> list[int]:
-        """Returns the shortest list of suspects that includes the first bad commit with probability `confidence`.
+        """Returns the shortest list of commits that includes the first bad commit with probability `confidence`.
 
-        The most likely commit comes first. A commit that cannot be tested ties with the next testable one, because no
-        run can tell them apart. It is then listed after that commit, because the failure was never observed on it.
+        The most likely commit comes first.
         """
         probabilities = self.first_bad_probabilities()
         is_untestable = np.isin(np.arange(len(probabilities)), list(self.untestable))
         indexes, total = [], 0.0
+        # An untestable commit is as likely as the next testable one, because no run can tell them apart. List the
+        # testable commit first, because the failure can actually be observed there.
         for index in np.lexsort((is_untestable, -np.round(probabilities, 6))):
             indexes.append(int(index))
             total += probabilities[index]
@@ -95,11 +96,11 @@ class CommitPosterior:
         return indexes
 
     def _compute_joint_posterior(self) -> NDArray[np.float64]:
-        """Estimates together which commit is the first bad one, and how often a run of a bad commit fails.
+        """Returns a table of probabilities for which commit is the first bad one, and how often bad commits fail.
 
-        Returns a table with the probability of each combination, given the runs so far. A row assumes that its commit
-        and all later ones are bad. A column assumes one failure rate for all bad commits. The extra last column assumes
-        instead that each bad commit has its own rate.
+        Entry [i, j] is the probability, given the runs so far, that commit i is the first bad one and that all bad
+        commits fail at `FAILURE_RATES[j]`. An extra last column covers the case that bad commits fail at different
+        rates.
         """
         if_bad = np.column_stack([self._log_likelihood_by_rate(0), self._log_likelihood_any_rate(0)])
         if_good = self.failures[:, None] * np.log(GOOD_COMMIT_FAILURE_RATE)
@@ -112,10 +113,10 @@ class CommitPosterior:
         return weights
 
     def _log_likelihood_by_rate(self, extra_passes: int) -> NDArray[np.float64]:
-        """Returns how well each possible failure rate explains the passes and failures that were seen on each commit.
+        """Returns the log-likelihood of each commit's test results under each possible failure rate.
 
-        The result is a table of log-likelihoods, with a row per commit and a column per rate. `extra_passes` adds
-        imaginary passing runs to every commit, so that a caller can ask what further runs would reveal.
+        Entry [i, j] is for the passes and failures of commit i, assuming that it fails at `FAILURE_RATES[j]`.
+        `extra_passes` adds imaginary passing runs to every commit, to predict what further runs would reveal.
         """
         log_pass = np.log(np.maximum(1 - FAILURE_RATES, GOOD_COMMIT_FAILURE_RATE))
         likelihoods: NDArray[np.float64] = (
@@ -124,10 +125,9 @@ class CommitPosterior:
         return likelihoods
 
     def _log_likelihood_any_rate(self, extra_passes: int) -> NDArray[np.float64]:
-        """Returns how well the assumption "this commit is bad" explains each commit's passes and failures.
+        """Returns, for each commit, the log-likelihood of its test results if that commit is bad.
 
-        The result is one log-likelihood per commit. It is not known how often a run of a bad commit fails, so the
-        likelihood is averaged over all possible failure rates.
+        It is not known how often a bad commit fails, so the likelihood is averaged over all possible failure rates.
         """
         by_rate = self._log_likelihood_by_rate(extra_passes)
         likelihoods: NDArray[np.float64] = special.logsumexp(by_rate, axis=1) - np.log(len(FAILURE_RATES))

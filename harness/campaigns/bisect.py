@@ -21,7 +21,8 @@ from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
 from splitbrain.harness.util.text import format_count
 
 MIN_RUNS_BEFORE_SKIPPING = 2
-# The number of simulated runs per process. Starting a process takes about as long as ten runs.
+# Each simulator process does this many runs. Batching pays off because starting a process takes about as long as ten
+# runs.
 SIMULATED_BATCH_SIZE = 10
 # The search gives up if the bad revision does not fail in this many batches of runs.
 MAX_BATCHES_UNTIL_FIRST_FAILURE = 60
@@ -75,9 +76,10 @@ def bisect_commits(
 ) -> BisectResult:
     """Finds the commit that introduced a failure. `commits` has the hash and title of each commit after `good`.
 
-    The failure may occur in only some runs, so the answer can be wrong, with a probability of at most
-    `error_probability`. If `splitbrain shrink` has already repeated the failing run, `earlier_recurrence` is its result
-    as (failed runs, all runs).
+    A bad commit may pass some runs, so the answer can be wrong. `error_probability` is the accepted risk of that.
+
+    `splitbrain shrink` may already have repeated the failing run. In that case, pass the number of failed runs and the
+    total number of runs as `earlier_recurrence`.
 
     Raises:
         UsageError: The failure does not occur at the last commit, or it already occurs at `good`.
@@ -136,10 +138,10 @@ class _BisectSearch:
             raise UsageError(f"{self._commits[0][0]} fails in the same way: choose an earlier revision as the good one")
 
     def _test_commit(self, index: int) -> None:
-        """Replays the failing run on one commit, and records how often it failed, or that the commit cannot be tested.
+        """Replays the failing run on one commit, and records how often it failed and passed.
 
-        If a lone run neither passes nor shows the failure, the machine may just have been too busy. So the run is
-        repeated before the commit is given up as untestable.
+        If no replay either passes or shows the failure, the commit is marked as untestable. That takes at least two
+        replays, because a single one may be spoiled by a busy machine.
         """
         commit, title = self._commits[index]
         skip_reason = ""

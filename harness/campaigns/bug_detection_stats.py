@@ -1,8 +1,8 @@
 """Reads and formats the measurements of how quickly the simulator's random search finds each planted bug.
 
 `python -m benchmarks.bugs` writes the measurements to `measured.json` in this folder, and `list bugs --measured` prints
-them. `python -m benchmarks.shrink_planted_bugs` adds how far each failure shrinks, and whether it recurs on real
-clusters.
+them. `python -m benchmarks.shrink_planted_bugs` adds two more results for each bug: the size of its minimized failing
+scenario, and whether that scenario also fails on real clusters.
 """
 
 from __future__ import annotations
@@ -36,8 +36,8 @@ class RealClusterReplays(msgspec.Struct, frozen=True, forbid_unknown_fields=True
 
     same: int  # The number of replays that had the same kind of failure as the simulation.
     times: int
-    # The number of replays in which the clients saw a linearizable history, so that the failure was detected only by
-    # checking the nodes' own records of Raft events, such as elections and commits.
+    # The number of replays in which only the nodes' logs of Raft events revealed the bug. The clients' history was
+    # linearizable in those replays.
     by_events: int
 
 
@@ -50,11 +50,11 @@ class ShrunkFailureStats(msgspec.Struct, frozen=True, forbid_unknown_fields=True
     nodes: int
     lines: int
     minimal: bool
-    # A failure may occur in only some simulations, so each attempt to make the scenario smaller is simulated several
-    # times. These are the thresholds that were used: (k, n) means that an attempt had to fail in k of n simulations.
+    # A failure may occur in only some simulations, so shrinking tests each smaller scenario several times. A pair (k,
+    # n) means that a smaller scenario was accepted if it showed the failure in k of n simulations.
     thresholds: tuple[tuple[int, int], ...] = msgspec.field(name="asked")
-    # How reliably the shrunk scenario fails, as (failures, simulations). This is measured with new random timing,
-    # because shrinking favours scenarios that happen to fail with the timing that it has tried.
+    # How reliably the minimized scenario shows the failure, as (failing simulations, all simulations). This is measured
+    # with new random timing. Reusing the timing from the minimization would overstate the rate.
     recurs: tuple[int, int]
     wall_seconds: float = msgspec.field(name="wall")  # The wall-clock time that shrinking took on all cores.
     revision: str
@@ -65,9 +65,10 @@ class ShrunkFailureStats(msgspec.Struct, frozen=True, forbid_unknown_fields=True
 class Detection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """How quickly random simulation finds one planted bug, measured in several independent searches.
 
-    Each search simulates seeds on one core until the first failure, or until it gives up at its CPU time limit. A
-    search that gave up enters the medians with the effort spent until then, although finding the bug would have taken
-    more. So the medians can be too low unless every search found the bug.
+    Each search simulates one seed after another on one core, until a run fails or the CPU time limit is reached.
+
+    The fields `seeds`, `simulated_seconds` and `cpu_seconds` are medians over all searches, including those that hit
+    the limit. So they may understate the effort, unless every search found the bug.
     """
 
     bug: str
@@ -75,11 +76,11 @@ class Detection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     found: int  # The number of searches that found the bug.
     limit_seconds: float = msgspec.field(name="limit")
     seeds: float  # The median number of seeds that a search for the bug tried.
-    simulated_seconds: float = msgspec.field(name="simulated")  # The median simulated time per search.
-    cpu_seconds: float = msgspec.field(name="cpu")  # The median CPU time per search.
+    # The median of the simulated time that a search for the planted bug took.
+    simulated_seconds: float = msgspec.field(name="simulated")
+    cpu_seconds: float = msgspec.field(name="cpu")  # The median of the CPU time that a search for the planted bug took.
     failures: dict[str, int]  # How often each check detected the bug, by the check's name.
-    # Each simulated run generates its faults with one of several strategies, such as `storm`. This maps a strategy's
-    # name to the number of searches in which a run with that strategy found the bug.
+    # How often each strategy for generating faults, such as `storm`, produced the run that exposed the planted bug.
     strategies: dict[str, int]
     seed: int | None  # The failing seed with the fewest simulated events.
     failure: Failure | None  # This is the failure that `seed` produces.
