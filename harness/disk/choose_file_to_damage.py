@@ -1,7 +1,8 @@
-"""Chooses which file of a node is damaged, and where. Prefers the kinds of file that were damaged least often.
+"""Chooses which file of a node to damage, and at which position.
 
-A kind of file is a path in which counters and random parts are replaced by `*`, as in a crash point. Each kind has the
-same chance, so that a store's one small file of metadata is damaged as often as its many large logs.
+Files with similar names form a "kind", such as `wal/*.wal`. The kind that has been damaged least often is chosen first,
+and then a random file of that kind. So a store's single metadata file is damaged as often as all its log files
+together.
 """
 
 from __future__ import annotations
@@ -33,7 +34,8 @@ SPARED_SUFFIXES = frozenset(
     {".cfg", ".cnf", ".conf", ".config", ".env", ".ini", ".properties", ".toml", ".yaml", ".yml"}
     | {".cookie", ".crt", ".pem", ".lock", ".pid", ".py", ".sh"}
 )
-# A bit in the first half of a file with at least this much data is far from any write that a crash could have torn.
+# A store may mistake a flipped bit near the end of a file for a write that a crash interrupted. A bit counts as far
+# from the end if it is in the first half of a file with at least this much data.
 LARGE_FILE_BYTES = 4096
 MAX_PLACE_BEFORE_TAIL = 0.5
 BITS_PER_BYTE = 8
@@ -43,21 +45,22 @@ class DamageRequest(msgspec.Struct, frozen=True):
     """Says how and where a fault wants to damage a node."""
 
     kind: DamageKind
-    # `file` is a kind of file, or a glob that the end of a path must match, such as `*.wal`.
+    # `file` says which files may be damaged. It is a glob such as `wal/*.wal`, and must match the end of a file's path.
     file: str
-    # `place` is a fraction of the file's data. For an old block, it is a fraction of the blocks that have changed.
+    # `place` says where to damage the file, from 0 (the start of its data) to 1 (the end). For `DamageKind.OLD_BLOCK`,
+    # only the blocks that have changed count as data.
     place: float
-    # `seed` chooses among kinds that were damaged equally often, among the files of a kind, and the bit to flip.
+    # `seed` determines the random choices, such as which file to damage and which bit to flip.
     seed: int
 
 
 class ChosenDamage(msgspec.Struct, frozen=True):
     damage: FileDamage
-    # This request names the chosen kind of file, so a replay can use it to repeat the damage.
+    # With this request, a replay can repeat the same damage. Its `file` holds the name pattern of the chosen file.
     request: DamageRequest
-    # This is True if even a store with perfect checksums may take the damage for a write that never finished.
+    # True if the damage can look like a write that never finished, even to a store with perfect checksums.
     resembles_lost_write: bool
-    # These are all the kinds of file that could have been chosen.
+    # The name patterns, such as `wal/*.wal`, of all files that could have been chosen.
     candidate_kinds: tuple[str, ...]
 
 
@@ -84,19 +87,25 @@ class DamageChooser(msgspec.Struct, frozen=True):
     """Plans damage to the files of a node that is down, without changing them."""
 
     paths_by_kind: Mapping[str, list[Path]]
-    # `tries_by_kind` says how often files of each kind have been damaged in this way, also by earlier runs.
+    # Maps each file name pattern to how often such files have received the requested type of damage, in all runs.
     tries_by_kind: Mapping[str, int]
-    # An old block is taken from this copy. Other kinds of damage need none.
+    # An earlier copy of the data folder. It is needed only for damage that reverts a block to its old content.
     earlier_copy: DataFolderCopy | None
 
     def choose(self, request: DamageRequest) -> ChosenDamage | None:
-        """Returns None if no file has data, or for an old block, if no file has changed."""
+        """Chooses a file, and plans the requested damage to it. Returns None if no file is suitable.
+
+        A file is suitable if it has data. To revert a block to its old content, the file must also have changed.
+        """
         if request.kind is DamageKind.OLD_BLOCK:
             return self._choose_among(request, lambda path: bool(self._list_changed_blocks(path)))
         return self._choose_among(request, has_data)
 
     def choose_flip_before_tail(self, request: DamageRequest) -> ChosenDamage | None:
-        """Plans a bit flip that does not resemble a lost write. Returns None if all files are too small for that."""
+        """Plans a bit flip in the first half of a large file. Returns None if all files are too small.
+
+        A flip near the end of a file would look like a write that a crash had interrupted.
+        """
         if request.place > MAX_PLACE_BEFORE_TAIL:
             request = msgspec.structs.replace(request, place=round(request.place - MAX_PLACE_BEFORE_TAIL, 3))
         return self._choose_among(request, _is_large)
@@ -116,7 +125,8 @@ class DamageChooser(msgspec.Struct, frozen=True):
         return ChosenDamage(damage, request, not is_flip_before_tail, tuple(sorted(kinds)))
 
     def _plan_damage(self, paths: list[Path], request: DamageRequest) -> FileDamage:
-        # These choices do not depend on how the kind was chosen, so a replay that names the kind repeats them.
+        # A new random generator chooses the file and the bit. A replay therefore makes the same choices, even though it
+        # skips the earlier random choice among file name patterns.
         rng = Random(request.seed)  # noqa: S311 - not used for security
         path = paths[int(rng.random() * len(paths))]
         match request.kind:

@@ -24,7 +24,8 @@ def read_mount_table(pid: int, data_folder: Path) -> MountTable:
     Raises `PermissionError` if the process may not be inspected, and another `OSError` if it does not exist.
     """
     container_root = Path(f"/proc/{pid}/root")
-    # Everybody may read mountinfo, so only this call shows whether the files of the process can be reached.
+    # This raises `PermissionError` if the process's files are not accessible. Reading mountinfo would not reveal that,
+    # because every user may read mountinfo.
     container_root.stat()
     mounts: MountTable = {}
     for line in Path(f"/proc/{pid}/mountinfo").read_bytes().splitlines():
@@ -40,8 +41,9 @@ def _unescape_mountinfo_field(field: bytes) -> str:
 def _find_in_data_folder(mounted_path: Path, source: str, data_folder: Path) -> str | None:
     """Returns the path of a mount's source relative to the data folder, or None if the source lies outside.
 
-    The kernel gives `source` relative to the root of its file system, which need not be the host's root. So each
-    trailing part of `source` is a candidate, and the inode decides.
+    The kernel reports `source` relative to the root of its file system, so it may not be a valid path on the host. For
+    the source /a/b, this function therefore tries the data folder itself, then `b` in it, and then `a/b`. The path that
+    has the same inode as the mount is the result.
     """
     names = PurePosixPath(source).parts[1:]
     for start in reversed(range(len(names) + 1)):
@@ -53,15 +55,16 @@ def _find_in_data_folder(mounted_path: Path, source: str, data_folder: Path) -> 
 
 
 class ContainerVolumes:
-    """Finds the files of a container in its node's data folder."""
+    """Translates paths inside a node's container into paths relative to the node's data folder on the host."""
 
     def __init__(self, mounts: MountTable) -> None:
         self._mounts = mounts
 
     def path_in_data_folder(self, call: SystemCall, path: PurePosixPath) -> PurePosixPath | None:
-        """Converts an absolute path of the caller to one relative to the data folder, or to None if it is in no volume.
+        """Translates an absolute path inside the container into a path relative to the node's data folder.
 
-        Raises `OSError` if the caller cannot be inspected.
+        Returns None if the path is not in a volume. Raises `OSError` if the process that made the system call cannot be
+        inspected.
         """
         # A symbolic link in the image may lead into a volume.
         with suppress(FileNotFoundError):
@@ -69,12 +72,16 @@ class ContainerVolumes:
         return self._translate(path)
 
     def is_outside(self, proc_path: str) -> bool:
-        """Returns whether a file, given by a path through /proc, is certainly in no volume. It need not exist yet."""
+        """Returns True if a file is certainly outside all of the container's volumes.
+
+        `proc_path` leads to the file through /proc. The file does not have to exist yet.
+        """
         try:
             existing_path = proc_path if Path(proc_path).exists() else str(Path(proc_path).parent)
             return self._translate(_read_container_path(existing_path)) is None
         except OSError:
-            # To ignore a sync by mistake would make a correct store lose data.
+            # If in doubt, assume that the file is in a volume. Otherwise its syncs would be ignored, and a simulated
+            # power cut could discard data that the store has correctly synced.
             return False
 
     def _translate(self, path: PurePosixPath) -> PurePosixPath | None:

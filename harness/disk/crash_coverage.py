@@ -1,14 +1,14 @@
-"""Records at which file system calls a store has been crashed so far, and chooses the next call to crash it at.
+"""Chooses the file system call at which to crash a node next, and records the crashes that were already tried.
 
-This module uses three terms. A crash point is a kind of file system call with a path pattern, such as `sync wal/*.wal`.
-A method says what is done at that point, such as "kill before". A phase says what the node is doing, such as
-restarting. The same call can be harmless while a node serves and fatal while it catches up, so each point is tracked
-separately for each phase.
+A crash is described by three things:
 
-A search has time for only a few dozen crashes, so their order matters. Every pair of a point and a method has a cost,
-and the cheapest pairs come first. The cost is low for a crash between the updates of two files, because that is where a
-store must keep several files consistent. The cost rises with every try. It rises most after a violation: the rest of
-such a run is lost, so a search that kept returning to one bug would have no time for others.
+- The point is a system call and a file name pattern, such as `sync wal/*.wal`.
+- The method is the way to crash the node, such as killing it just before the call.
+- The phase is what the node is doing, such as restarting. A crash may be harmless in one phase and fatal in another.
+
+There is time for only a few dozen crashes, so their order matters. Each possible crash gets a score, called its cost,
+and the crash with the lowest cost is tried first. A crash that is likely to expose a bug starts with a low cost. The
+cost rises each time that the crash is tried.
 """
 
 from __future__ import annotations
@@ -44,10 +44,11 @@ KILLING_FAULT_KINDS = frozenset({"kill", "power"})
 WRITE_CALL = "write"
 CALL_KINDS = ("rename", "create", "unlink", "truncate", "allocate", "sync", WRITE_CALL)
 
-# Each possible crash gets a score, called its cost. Those likely to find a bug cost less and are tried first.
-# This table holds the base cost of each way to crash a node, with one column for each system call in `CALL_KINDS`.
-# Renames, unlinks and creates are often steps of a change to several files, which a crash there leaves half done.
-# At a sync, a power cut is more useful than a kill, because only a power cut loses data that is not yet synced.
+# The base cost of each way to crash a node, with one column for each system call in `CALL_KINDS`. Crashes with a lower
+# cost are tried first.
+#
+# Renames, unlinks and creates have low costs, because a crash there can leave a change to several files half done. At a
+# sync, a power cut costs less than a kill, because a kill does not lose unsynced data.
 METHOD_COSTS = {
     method: dict(zip(CALL_KINDS, costs, strict=True))
     for method, costs in {
@@ -59,47 +60,63 @@ METHOD_COSTS = {
         "error in": (1, 1, 2, 2, 1, 0, 0),
     }.items()
 }
-# This penalty delays a crash at a call that can be tested in a simpler setting, such as a log sync during a compaction.
+# Lowers the priority of a crash at a routine system call while the node is doing special work. For example, during a
+# compaction it is more useful to crash at the compaction's own calls than at an ordinary log sync.
 INHERITED_POINT_COST = 2
-# This penalty delays crashes at temporary files that the store removes right after it creates them.
+# Lowers the priority of a crash at the creation or removal of a temporary file that the store removes right away.
 SCRATCH_FILE_COST = 3
-# This penalty delays a crash at a call that was already tested in another way, such as before instead of after it.
+# Lowers the priority of a crash if a node was already killed at the same system call in a different way. For example, a
+# kill just after a rename can wait if a kill just before that rename has been tried.
 OTHER_METHOD_TRIED_COST = 5
-# Each repetition of a crash adds this cost. The cheapest crash is tried first, so untried crashes are preferred.
+# Lowers the priority of a crash each time that it is tried, so that untried crashes come first.
 REPEAT_COST = 12
-# This penalty is added each time that a crash has exposed a bug, so that later runs look for other bugs instead.
+# Sharply lowers the priority of a crash each time that it exposes a bug. A violation spoils the rest of its run, so
+# triggering the same bug again and again would leave no time to find others.
 VIOLATION_COST = 4 * REPEAT_COST
-# This penalty delays crashes that resemble one that has exposed a bug, because they would probably find the same bug.
-# Two crashes are alike if they hit consecutive calls, or the same call once in a leader and once in a follower, say.
+# Lowers the priority of a crash that would probably expose an already known bug. For example, if a crash of the leader
+# at a rename has exposed a bug, this applies to the system calls just before and after that rename. It also applies to
+# the same rename on a follower.
 RELATED_VIOLATION_COST = REPEAT_COST
-# This penalty delays a crash at a system call that earlier faults waited for in vain, since such waits waste time.
-# The penalty for waiting in vain is reset as soon as a node is seen to make that system call again.
+# Lowers the priority of a crash each time that a fault waits for its system call and the node never makes the call.
+# Such waits waste time. The priority is restored as soon as a node makes the call again.
 MISS_COST = 6
-# Crashes up to this cost are so likely to find a bug that a serving node tries them before looking for unknown calls.
+# Crashes are ranked by a cost, and a low cost means that a crash is likely to find a bug. While a known crash costs no
+# more than this, no time is spent on watching a serving node for new, rare system calls.
 PROMISING_COST = 2
-# A crash hides all later system calls. So while unknown calls are sought, only crashes up to a cost limit are allowed.
-# That cost limit is higher during maintenance, which is rerun after a crash and so shows its later calls anyway.
+# To discover which system calls a node makes, the harness must mostly let it run. So during discovery, only the
+# top-ranked crashes (those with the lowest cost) are allowed. Maintenance, such as a compaction, allows crashes up to
+# this higher cost. It is run again after a crash, so its remaining calls are discovered anyway.
 EXPLORATION_COST_LIMITS = {NodePhase.MAINTENANCE: 1}
-# One in this many attempts on a serving node lets frequent calls such as log syncs pass, to reach the rare calls.
+# A serving node syncs its log so often that it would nearly always be crashed at that sync. So one in this many crash
+# attempts ignores the frequent system calls, and waits for a rare one.
 ATTEMPTS_PER_EXPLORATION = 4
-# A system call is typical of a phase, such as restarting, if at least this fraction of the attempts there saw it.
+# A system call counts as typical of an activity, such as restarting, if nodes make it often enough. The call must have
+# occurred in at least this fraction of the attempts to crash a node during that activity.
 TYPICAL_POINT_FRACTION = 1 / 4
 
-# Crashes take turns among the node's phases, such as restarting. A phase with twice the weight gets half the turns.
-# Rarely executed code, such as catching up, has the most bugs. Its weight is low, so that it gets more crashes.
-# Plain restarts get few turns, because most crash faults crash the node again during its restart anyway.
-# `QUORUM` gets more turns than `CATCH_UP`, because it crashes the node once per turn instead of several times.
+# These weights divide the crash attempts among a node's activities (phases), such as restarting. A higher weight means
+# fewer attempts: twice the weight gives half as many.
+#
+# - Catching up gets many attempts, because rarely executed code has the most bugs.
+# - A restart while the node is needed for a majority (`QUORUM`) gets even more. Each of these attempts crashes the node
+#   only once, while an attempt during catch-up crashes it several times.
+# - A plain restart gets few attempts, because most crash faults crash the node again during its restart anyway.
 PHASE_WEIGHTS = {NodePhase.CATCH_UP: 0.7, NodePhase.QUORUM: 0.45, NodePhase.FOLLOWER: 3.0, NodePhase.RESTART: 3.0}
 DEFAULT_PHASE_WEIGHT = 1.5
-# These phases take long to set up, because other nodes must first get ahead of the node or be taken down.
+# These situations take long to set up. For `CATCH_UP`, the node must first miss many updates. For `QUORUM`, other nodes
+# must first be taken down.
 SLOW_PHASES = frozenset({NodePhase.CATCH_UP, NodePhase.QUORUM})
-# Stalls, I/O errors and crashes at write(2) use the phases that take long to set up this many times less often.
+# Some situations, such as a node that must catch up, take long to set up. They are chosen less often, by this factor,
+# when the fault is a stall, an I/O error, or a crash at write(2).
 SLOW_PHASE_WEIGHT_FACTOR = 8
-# A phase, such as restarting, gets this many times fewer crashes once nodes were crashed at all its system calls.
+# Once crashes have been tried at all system calls of an activity such as restarting, little is left to find there. The
+# activity is then chosen less often, by this factor.
 EXHAUSTED_PHASE_WEIGHT_FACTOR = 2
-# A phase, such as restarting, is selected this many times less often if all its crashes would repeat known bugs.
+# If every crash during an activity such as restarting would probably expose a known bug again, nodes are crashed during
+# that activity less often, by this factor.
 FAILING_PHASE_WEIGHT_FACTOR = 8
-# An attempt in which the node never crashed uses up this many of its phase's turns, so that other phases go next.
+# Crash attempts are shared among a node's activities, such as restarting and leading. An attempt that fails to crash
+# the node counts as this many attempts, so that other activities are tried next.
 SELECTIONS_PER_ATTEMPT_WITHOUT_CRASH = 3
 
 
@@ -109,7 +126,7 @@ def syscall_of_crash_point(point: str) -> str:
 
 
 def parse_fault_kind_from_crash_method(method: str) -> str:
-    """Returns the first word of a crash method, which names the fault: for example "power" for `power cut before`."""
+    """Returns the first word of a way to crash a node, such as "power" for "power cut before" (a system call)."""
     return method.partition(" ")[0]
 
 
@@ -124,7 +141,7 @@ class CrashAttempt(msgspec.Struct, frozen=True, omit_defaults=True):
     seen: tuple[str, ...]
     # `missed` lists the file system calls that the attempt waited for, but that the node did not make.
     missed: tuple[str, ...] = ()
-    # `late` is True if the node made none of the chosen system calls in time, and was crashed at a later call.
+    # `late` is True if the planned system calls did not occur in time, so the node was crashed at another call.
     late: bool = False
     # `follow_up` is True if the attempt was made while the node was recovering from another crash.
     follow_up: bool = False
@@ -140,19 +157,20 @@ class DamagedFile(msgspec.Struct, frozen=True, omit_defaults=True):
     damage: str
     file: str
     role: str = ""
-    # `seen` lists all kinds of file that the fault could have damaged.
+    # `seen` lists the name patterns of all files that the fault saw and could have chosen to damage.
     seen: tuple[str, ...] = ()
 
 
 class PointRecord(msgspec.Struct, omit_defaults=True):
-    """Counts how often nodes made one file system call, and how often they were crashed at it.
+    """Holds the statistics of one file system call, such as how often nodes made it and were crashed at it.
 
-    Each phase of a node, such as restarting, has separate counts.
+    There is a separate record for each activity of a node, such as restarting or leading.
     """
 
     # `tries` maps each way to crash the node, such as "kill before", to the number of such crashes at this call.
     tries: dict[str, int] = {}
-    # `miss_count` counts the crash attempts that waited in vain for this call. It is reset when a node makes the call.
+    # `miss_count` says how often a fault waited to crash a node at this system call, but the call never came. It is
+    # reset to 0 when a node makes the call.
     miss_count: int = msgspec.field(default=0, name="misses")
     seen_count: int = msgspec.field(default=0, name="passes")
     previous_point: str | None = msgspec.field(default=None, name="follows")
@@ -164,10 +182,11 @@ class PhaseRecord(msgspec.Struct):
     """Holds the crash statistics of all file system calls that nodes make in one phase, such as restarting."""
 
     attempt_count: int = msgspec.field(default=0, name="visits")
-    # `exploration_count` counts how often a node finished this phase without a crash, which reveals all its calls.
+    # `exploration_count` says how often a node got through this activity, such as a restart, without being crashed
+    # early. Only then does the harness see all the system calls that the activity involves.
     exploration_count: int = msgspec.field(default=0, name="empty_visits")
-    # `selection_counts` says how often each kind of crash, such as "kill" or "power", was attempted in this phase.
-    # Crashes at write(2) and similar calls share the key "write", whether they are kills or I/O errors.
+    # `selection_counts` says how often each type of fault, such as "kill" or "power", has chosen this activity of the
+    # node for a crash. All faults that target write(2) and similar calls are counted under the key "write".
     selection_counts: dict[str, int] = msgspec.field(default_factory=dict, name="turns")
     points: dict[str, PointRecord] = {}
 
@@ -182,7 +201,7 @@ class PhaseRecord(msgspec.Struct):
 
     @property
     def scratch_file_points(self) -> set[str]:
-        """Returns the `create` and `unlink` calls of all files that are removed right after their creation."""
+        """Returns the `create` and `unlink` system calls for temporary files that the store removes right away."""
         scratch_points = set()
         for point, record in self.points.items():
             create_point = point.replace("unlink", "create", 1)
@@ -198,7 +217,7 @@ class PhaseRecord(msgspec.Struct):
         }
 
     def count_selection(self, attempt: CrashAttempt) -> None:
-        """Counts one crash attempt in this phase, so that later faults of the same kind prefer other phases."""
+        """Counts a crash attempt, so that later faults of this type crash nodes during other activities."""
         fault_kind = parse_fault_kind_from_crash_method(attempt.method)
         if any(syscall_of_crash_point(point) == WRITE_CALL for point in attempt.seen):
             fault_kind = WRITE_CALL
@@ -211,7 +230,8 @@ class CoverageRecord(msgspec.Struct):
 
     version: int = 1
     phases: dict[NodePhase, PhaseRecord] = {}
-    # The nodes of different roles run different programs and have different files, so each role has its own record.
+    # Each role has its own crash statistics, because nodes of different roles run different programs on different
+    # files.
     roles: dict[str, CoverageRecord] = {}
     # For each kind of damage, such as "truncate", this counts how often each kind of file has suffered it.
     damaged_files: dict[str, dict[str, int]] = {}
@@ -220,7 +240,10 @@ class CoverageRecord(msgspec.Struct):
         return self.roles.setdefault(role, CoverageRecord()) if role else self
 
     def list_phases(self) -> list[tuple[str, NodePhase, PhaseRecord]]:
-        """Returns the role, the phase and the record of each phase in which nodes of any role were observed."""
+        """Lists the crash statistics for each node role and each activity (such as restarting) seen so far.
+
+        Each item is a tuple of the role, the activity and the statistics.
+        """
         return [
             (role, phase, record.phases[phase])
             for role, record in {"": self, **self.roles}.items()
@@ -270,10 +293,11 @@ class CoverageRecord(msgspec.Struct):
                 record.violation_count = 0
 
     def violation_costs(self, phase: NodePhase) -> Counter[str]:
-        """Returns a penalty for each file system call, to steer later crashes away from bugs that are already known.
+        """Returns a penalty for each file system call at which a crash would probably expose an already known bug.
 
-        A call is penalized most if a crash at it, in this phase, has led to a violation. Smaller penalties go to the
-        calls just before and after it, and to calls that have led to a violation in another phase.
+        `phase` is the node's activity, such as restarting. A call gets the largest penalty if a crash at it has caused
+        a violation during the same activity. The calls just before and after it get a smaller penalty. So does a call
+        whose violation occurred during a different activity.
         """
         costs: Counter[str] = Counter()
         for failed_phase, phase_record in self.phases.items():
@@ -290,15 +314,19 @@ class CoverageRecord(msgspec.Struct):
 
 
 class CrashChoice(msgspec.Struct, frozen=True):
-    """Says at which file system calls a node is to be crashed next, and how. The first such call triggers the crash."""
+    """The plan for a node's next crash: a set of file system calls, each with a way to crash the node.
+
+    The node is crashed as soon as it makes one of these calls.
+    """
 
     phase: NodePhase
-    # `methods` maps a call, such as `sync wal/*.wal`, to the way to crash the node there, such as "kill before".
-    # A key without a path, such as "sync", matches every sync that has no key of its own and is not in `avoid`.
+    # `methods` says how to crash the node at each system call. For example, {"sync wal/*.wal": "kill before"} kills the
+    # node just before it syncs its log. A key without a path, such as "sync", is the default for all other files.
     methods: dict[str, str]
     # `avoid` holds the known file system calls at which the node must not be crashed this time.
     avoid: frozenset[str] = frozenset()
-    # `wanted` lists the known calls that should trigger the crash. If none occurs, later attempts wait for them less.
+    # `wanted` lists the system calls at which the crash is expected to happen. If the node makes none of them, they get
+    # a lower priority in later crashes.
     wanted: tuple[str, ...] = ()
 
     def method_at(self, point: str) -> str | None:
@@ -319,14 +347,14 @@ class PricedMethod(NamedTuple):
 
 
 class CrashCoverage:
-    """Chooses the file system calls at which one run crashes nodes, and records the attempts. Is thread-safe."""
+    """Chooses the file system calls at which a run crashes nodes, and records each attempt. It is thread-safe."""
 
     def __init__(self) -> None:
         self.attempts: list[CrashAttempt] = []
         self._record_of_all_roles = CoverageRecord()
         self.role = ""
-        # Earlier runs may have used other store settings, so some of their system calls may never occur in this run.
-        # The keys are pairs of a role and a phase.
+        # The known system calls that probably never occur in this run, for each node role and activity. They may be
+        # known from earlier runs that used other store settings.
         self._unreachable_points: dict[tuple[str, NodePhase], set[str]] = defaultdict(set)
         self._lock = threading.Lock()
 
@@ -370,12 +398,13 @@ class CrashCoverage:
     def choose_next_crash(
         self, phases: Sequence[NodePhase], methods: Sequence[str], *, writes: bool = False
     ) -> CrashChoice:
-        """Chooses where to crash a node next, and prefers places that are untried and likely to expose a bug.
+        """Chooses when and at which file system calls to crash a node next.
 
-        First it picks what the node will be doing (its phase), such as restarting. The phases take turns by weighted
-        round robin, and the first phase wins a tie. Then it picks the most promising file system calls of that phase.
+        The first step picks one of `phases`, which are activities of the node such as restarting. The activities take
+        turns by weighted round robin. The second step picks system calls of that activity, and prefers those that are
+        untried and likely to expose a bug.
 
-        If `writes` is True, only write(2) and similar calls are considered. If it is False, only the other calls are.
+        If `writes` is True, only write(2) and similar calls are considered. Otherwise only the other calls are.
         """
         call_kinds = [call for call in CALL_KINDS if (call == WRITE_CALL) == writes]
         fault_kind = WRITE_CALL if writes else parse_fault_kind_from_crash_method(methods[0])
@@ -393,7 +422,8 @@ class CrashCoverage:
             extra_costs[point] += INHERITED_POINT_COST
         for point in self._phase_record(phase).scratch_file_points.intersection(candidates):
             extra_costs[point] += SCRATCH_FILE_COST
-        # Bare call names such as "sync" are rated too, so that a node can be crashed on a file that is not known yet.
+        # Calls without a path, such as "sync", are candidates too. They let the crash happen at a call on a file that
+        # no run has seen yet.
         cheapest = {
             point: _find_cheapest_method(point, known_points.get(point), methods, extra_costs[point])
             for point in (*candidates, *call_kinds)
@@ -412,18 +442,17 @@ class CrashCoverage:
         return CrashChoice(phase, chosen_methods, frozenset(candidates) - chosen_methods.keys(), wanted_points)
 
     def _weighted_selection_count(self, phase: NodePhase, fault_kind: str) -> float:
-        """Returns a score that decides whose turn it is among the node's phases, such as restarting or leading.
+        """Returns a score for one activity of a node, such as restarting. The lowest score gets the next crash.
 
-        The score is about the number of turns that the phase has had, times its weight. The next crash happens in the
-        phase with the lowest score.
-
-        A phase still gets some turns after all its calls were tried, because a crash at a frequent call, such as the
-        sync of the log, interrupts different operations each time.
+        The score grows with the number of crash attempts during that activity, so that the activities take turns. A
+        weight makes the score grow faster for the less useful activities.
         """
         record = self._phase_record(phase)
         weight = PHASE_WEIGHTS.get(phase, DEFAULT_PHASE_WEIGHT)
         if phase in SLOW_PHASES and fault_kind not in KILLING_FAULT_KINDS:
             weight *= SLOW_PHASE_WEIGHT_FACTOR
+        # Even after all system calls have been tried, crashes remain useful and only become rarer. A crash at a
+        # frequent call, such as a log sync, interrupts different operations each time.
         if record.attempt_count and not record.has_untried_points:
             weight *= EXHAUSTED_PHASE_WEIGHT_FACTOR
         violation_costs = self._record.violation_costs(phase)
@@ -432,13 +461,13 @@ class CrashCoverage:
         return (record.selection_counts.get(fault_kind, 0) + 0.5) * weight
 
     def _should_explore_phase(self, phase: NodePhase, cheapest_known_cost: int) -> bool:
-        """Returns whether the next attempt should let the known file system calls pass, in order to discover new ones.
+        """Returns whether to skip the usual crashes this time, in order to discover new file system calls.
 
-        A crash hides the calls that would have come after it. So the calls of a phase, such as restarting, are unknown
-        until a node has gone through the whole phase without a crash.
+        A crashed node never makes its remaining calls. So a node must get through each activity, such as a restart,
+        once without a crash.
 
-        A serving node syncs its log all the time. It would always be crashed at that sync, long before a rare call
-        comes, such as one of a compaction. So a share of the attempts keeps looking for rare calls.
+        For a serving node, this discovery is repeated regularly. Otherwise the node would always be crashed at its
+        frequent log syncs, before it reaches a rare call such as one of a compaction.
         """
         record = self._phase_record(phase)
         if not record.exploration_count:
@@ -450,21 +479,22 @@ class CrashCoverage:
         return self._record.phases.get(phase) or PhaseRecord()
 
     def _find_inherited_points(self, phase: NodePhase) -> set[str]:
-        """Returns the file system calls that are less worth a crash in this phase, because a simpler phase tests them.
+        """Returns the routine file system calls that a node also makes outside the given activity (`phase`).
 
-        For example, a node keeps syncing its log during a compaction. Crashing an ordinary serving node already tests
-        that sync, so crashes during a compaction should go to the compaction's own calls. In the same way, a node
-        restarts before it catches up, so the catch-up phase includes the calls of a plain restart.
-
-        A call that directly follows one of the phase's own calls is part of the same work, so it is not returned.
+        Crashes at these calls get a lower priority. For example, a node keeps syncing its log during a compaction. That
+        sync is already tested by crashing a node that only serves clients, so the compaction's own calls should come
+        first.
         """
         if phase in SERVING_PHASES or phase == NodePhase.FIRST_START:
             return set()
         typical_points = {point for serving in SERVING_PHASES for point in self._phase_record(serving).typical_points}
         if phase == NodePhase.CATCH_UP:
-            # Ordinary calls such as log syncs stay worth a crash here, because they store the updates that were missed.
+            # Catching up begins with a restart, so the calls of a plain restart count as routine. Log syncs and other
+            # calls of a serving node do not, because the node uses them to store the updates that it missed.
             typical_points = self._phase_record(NodePhase.RESTART).typical_points - typical_points
         known_points = self._phase_record(phase).points
+        # A routine call, such as a sync, does not count as routine if it directly follows a call that is specific to
+        # this activity. It is then part of the same piece of work.
         specific_points = known_points.keys() - typical_points
         return {
             point
@@ -476,9 +506,10 @@ class CrashCoverage:
 def _find_cheapest_method(
     point: str, record: PointRecord | None, methods: Sequence[str], extra_cost: int = 0
 ) -> PricedMethod:
-    """Returns the most promising way to crash a node at a system call, such as "kill before", and its cost.
+    """Chooses the best way to crash a node at a system call, such as a kill just before the call.
 
-    Methods that were already tried at this call cost more.
+    Returns that method and its cost, a score for which lower is better. A method that was already tried at this call
+    has a higher cost.
     """
     tries = record.tries if record else {}
 
@@ -500,7 +531,7 @@ class PointSummary(msgspec.Struct, frozen=True):
     tries: int
     # `total_tries` counts the crashes at this call in all runs against the store so far.
     total_tries: int
-    # `methods` breaks `total_tries` down by the way in which the node was crashed, such as "kill before".
+    # `methods` splits `total_tries` by how the node was crashed, such as "kill before" (killed just before the call).
     methods: dict[str, int] = {}
     # `role` is the role of the nodes that make this call, if the store has roles.
     role: str = ""
@@ -509,7 +540,7 @@ class PointSummary(msgspec.Struct, frozen=True):
 def summarize_crash_points(record: CoverageRecord, attempts: Iterable[CrashAttempt]) -> list[PointSummary]:
     """Lists all known file system calls of the store, each with the number of crashes at that call.
 
-    `attempts` are those of the current run, and `record` must already include them.
+    `record` holds the crashes of all runs, including the current run. `attempts` holds only those of the current run.
     """
     tries_in_run = Counter((attempt.role, attempt.phase, attempt.fired_at) for attempt in attempts)
     return [

@@ -35,7 +35,7 @@ class DataFolderCopy:
         return self._location / path.relative_to(self._data_folder)
 
     def restore(self) -> None:
-        """Gives the data folder the copied files again, and removes all other files. The node must be down.
+        """Restores the copied files to the data folder, and removes all other files. The node must be down.
 
         Folders stay in place, because a container may have them mounted.
         """

@@ -35,7 +35,7 @@ class SyncCounts(msgspec.Struct, frozen=True):
 
 
 class TrapMode(enum.StrEnum):
-    """Says what happens to the system call at which a node is to be crashed: it is blocked, completed or failed."""
+    """Says whether a node is stopped before a chosen system call, is stopped after it, or gets an error from it."""
 
     BEFORE = "before"  # The call is blocked, and so are all later calls on the node's files.
     # With `AFTER`, the call completes, and the process is then stopped so that it can be killed at that spot.
@@ -46,15 +46,17 @@ class TrapMode(enum.StrEnum):
 class TrapSpec(msgspec.Struct, frozen=True):
     """Describes a breakpoint (trap) on file system calls: at which calls it stops the node, and in which way."""
 
-    # `mode` is the default way to stop the node, for calls that `modes` does not list. None lets those calls run.
+    # `mode` says what happens at a system call that has no entry in `modes`. With None, such a call runs normally.
     mode: TrapMode | None
     avoid: frozenset[str] = frozenset()
     only: str | None = None
-    # If `pattern` is set, only calls that match this glob can stop the node. An example is `sync wal/*.wal`.
+    # If `pattern` is set, such as `sync wal/*.wal`, the node is paused or given an error only at matching system calls.
     pattern: str | None = None
-    # Each key of `modes` is a call with a path, such as `sync wal/*.wal`, or a call on any path, such as "sync".
+    # `modes` says what happens at specific system calls, such as stopping the node before the call. The key `sync
+    # wal/*.wal` applies to syncs of those files, and the key "sync" to syncs of any other file.
     modes: dict[str, TrapMode] = {}
-    # The calls in `startup` can stop the node only after it has finished starting (see `Disks.end_startup`).
+    # The breakpoint ignores these system calls while the node is starting, that is, until `Disks.end_startup` is
+    # called.
     startup: frozenset[str] = frozenset()
 
     def mode_at(self, point: str) -> TrapMode | None:
@@ -85,9 +87,10 @@ class TrapState(msgspec.Struct, frozen=True):
     fired_at: str | None
     # `seen` lists the distinct file system calls that the node has made, in order.
     seen: tuple[str, ...]
-    # `repeats` counts how many calls in a row, up to now, were repetitions of calls in `seen`.
+    # `repeats` counts the file system calls that the node has made since it last made a new kind of call.
     repeats: int = 0
-    # If the node is to be killed after a call, `has_stopped` says that the call is done and the process is stopped.
+    # `has_stopped` is True once the node has completed the chosen system call and its process has stopped. This applies
+    # only to `TrapMode.AFTER`.
     has_stopped: bool = False
 
 
@@ -113,9 +116,10 @@ class Disks(Protocol):
         ...
 
     def prepare_power_cut(self, node: str) -> None:
-        """Makes the tracking of synced data exact until the power cut, by copying a file at each of its syncs.
+        """Starts to save a copy of a file each time that the node syncs it, until the simulated power cut.
 
-        This slows the node down.
+        The power cut then knows exactly which data was synced. Normally, some of these copies are skipped, because
+        copying slows the node down.
         """
         ...
 
@@ -124,10 +128,11 @@ class Disks(Protocol):
         ...
 
     def cut_power(self, node: str, seed: int, *, strict_names: bool = False) -> dict[str, Any]:
-        """Discards the unsynced data of a node that has exited, and returns the fields of `PowerCutLosses`.
+        """Simulates a power cut by discarding the unsynced data of a node that has exited.
 
-        `seed` chooses which unsynced changes survive anyway; with 0, none does. With `strict_names`, a file's creation,
-        rename or removal counts as synced only after a sync of its directory.
+        Returns a summary of the lost data: a `PowerCutLosses` as a dict. If `seed` is 0, all unsynced changes are lost.
+        Any other seed keeps a random part of them. With `strict_names`, a file's creation, rename or removal is durable
+        only after a sync of its directory.
         """
         ...
 
@@ -136,20 +141,20 @@ class Disks(Protocol):
         ...
 
     def arm_trap(self, node: str, trap: TrapSpec) -> None:
-        """Sets a breakpoint (trap): records the node's file system calls, and stops the node at the first that matches.
+        """Sets a breakpoint (trap) that stops the node at the first file system call that `trap` describes.
 
-        A trap may be armed before the node's first start.
+        The node's calls are also recorded from now on. The breakpoint may be set before the node's first start.
         """
         ...
 
     def end_startup(self, node: str) -> None:
-        """Marks the node's startup as finished. The trap then stops ignoring the calls in `TrapSpec.startup`."""
+        """Marks the end of the node's startup. The system calls in `TrapSpec.startup` can now stop the node."""
         ...
 
     def trap_state(self, node: str) -> TrapState: ...
 
     def close_trap(self, node: str) -> str | None:
-        """Disables the breakpoint (trap), and returns the system call at which it has stopped the node, or None."""
+        """Disables the node's breakpoint (trap). Returns the system call that triggered it, or None if none did."""
         ...
 
     def release_trap(self, node: str) -> None:
@@ -157,9 +162,9 @@ class Disks(Protocol):
         ...
 
     def fail_trap(self, node: str) -> None:
-        """Makes the system call at which the node is blocked return an error, and lets its other calls continue.
+        """Fails the system call at which the node is blocked with an I/O error, and lets the node continue.
 
-        The call must have been blocked in `TrapMode.BEFORE`. No further calls are blocked.
+        The call must have been blocked by `TrapMode.BEFORE`. No further calls are blocked.
         """
         ...
 

@@ -1,6 +1,7 @@
-"""Tracks which directory entries are durable under strict POSIX rules: only an fsync of their directory saves them.
+"""Tracks which file names survive a power cut under strict POSIX rules.
 
-A rename stays atomic, also between two directories: an fsync of either directory saves both of its halves.
+Under these rules, a creation, rename or removal is durable only after an fsync of the file's directory. If a file is
+moved between two directories, an fsync of either one makes the whole move durable.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ FileTree = Mapping[Path, DirectoryEntry]
 
 
 class DurableNames:
-    """Holds the durable entries of all directories below one root."""
+    """Records which file names in a directory tree have been synced, and would therefore survive a power cut."""
 
     def __init__(self, root: Path) -> None:
         self._root = root
@@ -98,7 +99,10 @@ class DurableNames:
             os.close(self._directory_fds.popitem()[1])
 
     def _update_open_directories(self, tree: FileTree) -> None:
-        """Opens each new directory, and closes each removed directory that a power cut cannot bring back."""
+        """Keeps each directory open for as long as it exists, or a power cut could undo its removal.
+
+        While a directory is open, the file system cannot reuse its inode number.
+        """
         existing = {entry.inode: path for path, entry in tree.items() if entry.is_directory}
         for inode in existing.keys() - self._directory_fds.keys():
             with suppress(FileNotFoundError):  # The store may have removed the directory since it was listed.

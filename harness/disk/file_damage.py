@@ -1,7 +1,8 @@
-"""Damages a file of a node that is down: flips a bit, truncates the file, or puts back an earlier version of a block.
+"""Damages a file of a node that is down: flips a bit, truncates the file, or reverts a block to its old content.
 
-Logs are often allocated far ahead, so a position in a file is given as a fraction of the bytes that are not zero.
-`harness/faults/bitrot.py` decides which node and file are damaged, and when.
+Stores often preallocate their logs, so much of a file may be zeros. Positions therefore count only the nonzero bytes:
+the position 0.5 is the middle of the actual data. `harness/faults/bitrot.py` decides which node and file are damaged,
+and when.
 """
 
 from __future__ import annotations
@@ -93,14 +94,14 @@ def plan_truncation(path: Path, offset: int) -> FileDamage:
 
 
 def plan_old_block(path: Path, earlier_copy: Path, offset: int) -> FileDamage:
-    """Plans to give a block the content that it has in an earlier copy of the file, as if later writes were lost."""
+    """Plans to revert one block of a file to its content in `earlier_copy`, as if the disk had lost later writes."""
     original = _read_range(path, offset, BLOCK_BYTES)
     old_block = _read_old_block(earlier_copy, offset, len(original))
     return FileDamage(DamageKind.OLD_BLOCK, path, offset, original, old_block, path.stat().st_size)
 
 
 def iter_changed_block_offsets(path: Path, earlier_copy: Path) -> Iterator[int]:
-    """Yields the offsets of the blocks that the file already had when it was copied, and that have changed since."""
+    """Yields the offset of each block with data that differs from `earlier_copy`. Appended blocks are left out."""
     if not earlier_copy.is_file():
         return
     earlier_size = earlier_copy.stat().st_size
@@ -119,7 +120,10 @@ def count_data_bytes(path: Path) -> int:
 
 
 def find_data_byte(path: Path, fraction: float) -> int:
-    """Returns the offset of the byte that has this fraction of all nonzero bytes before it. The byte is not zero."""
+    """Returns the offset of the nonzero byte at a relative position in the file.
+
+    Only nonzero bytes are counted. For example, a `fraction` of 0.5 gives the middle one of them.
+    """
     total = count_data_bytes(path)
     bytes_to_skip = min(int(fraction * total), total - 1)
     for offset, block in _iter_blocks_with_data(path):
@@ -137,7 +141,8 @@ def file_size_without_trailing_zeros(path: Path) -> int:
 def _iter_blocks_with_data(path: Path) -> Iterator[tuple[int, bytes]]:
     """Yields the offset and the content of each block that is not all zeros.
 
-    Holes are not read. That would be slow, and would make them look like data to every later copy of the file.
+    Holes in a sparse file are skipped. Reading a hole would be slow, and would make it look like data when the file is
+    later copied.
     """
     with path.open("rb", buffering=0) as file:
         # Read-ahead is turned off, because holes that it loads into the page cache would later look like data.
@@ -149,7 +154,7 @@ def _iter_blocks_with_data(path: Path) -> Iterator[tuple[int, bytes]]:
 
 
 def _read_old_block(earlier_copy: Path, offset: int, length: int) -> bytes:
-    """Reads a block of an earlier copy. On a disk, the rest of a file's last block is filled with zeros."""
+    """Reads a block from an earlier copy of a file. A partial last block is padded with zeros, as on a real disk."""
     return _read_range(earlier_copy, offset, length).ljust(length, b"\0")
 
 

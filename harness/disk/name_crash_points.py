@@ -23,7 +23,8 @@ class SyscallSignature(NamedTuple):
     """Says what a system call does, such as "rename", and which of its arguments identify the file."""
 
     kind: str
-    # The argument at `fd_index` is the file, or the base directory of its path. None means the working directory.
+    # `fd_index` says which argument of the system call is a file descriptor, as in fsync(fd) or openat(dirfd, path). It
+    # is None if the call takes only a path, which is then relative to the working directory.
     fd_index: int | None
     path_index: int | None
 
@@ -86,7 +87,7 @@ class CrashPointNamer:
             if kind == "open":
                 kind = _call_kind_of_open(listener, call, exists=exists)
         except (OSError, OverflowError):
-            # The path cannot be read if the process has died or the arguments are invalid. No file changes then.
+            # The process has died, or the call's arguments are invalid. In both cases the call changes no file.
             return None
         if kind is None or (kind == "create" and exists) or (kind == "unlink" and not exists):
             return None

@@ -18,9 +18,9 @@ CALL_KINDS_THAT_NEED_SPACE = ("create", "allocate", "write")
 
 
 class CrashTrap:
-    """Works like a breakpoint on a node's file system calls: blocks or fails the first call that matches.
+    """A breakpoint that stops a node at a chosen file system call, or makes that call fail.
 
-    The trap watches the node from `arm` until `disarm`, also across restarts, and fires at most once.
+    The breakpoint is active from `arm` until `disarm`, even if the node restarts. It triggers at most once.
     """
 
     def __init__(self, namer: CrashPointNamer, pass_call: Callable[[SeccompListener, SystemCall], None]) -> None:
@@ -33,7 +33,8 @@ class CrashTrap:
         self._seen_points: dict[str, None] = {}  # This dict serves as an ordered set.
         self._calls_since_new_point = 0
         self._fired_at: str | None = None
-        # Each start of the node has its own seccomp listener, so this one tells which start the breakpoint has stopped.
+        # The seccomp listener of the process that hit the breakpoint. A restarted node has a new listener, so its calls
+        # are not blocked by mistake.
         self._fired_listener: SeccompListener | None = None
         self._stopping_thread_id: int | None = None
         self._blocked_calls: list[tuple[SeccompListener, SystemCall]] = []
@@ -52,7 +53,7 @@ class CrashTrap:
         return TrapState(self._fired_at, tuple(self._seen_points), self._calls_since_new_point, has_stopped)
 
     def prevent_firing(self) -> str | None:
-        """Disables the breakpoint, and returns the system call at which it has stopped the node, or None."""
+        """Disables the breakpoint. Returns the system call that triggered the breakpoint, or None if none did."""
         self._can_fire = False
         return self._fired_at
 
@@ -65,7 +66,7 @@ class CrashTrap:
             self._pass_call(listener, call)
 
     def fail_blocked_call(self) -> None:
-        """Returns an error from the call at which the node was stopped, and lets later blocked calls continue."""
+        """Makes the system call at the breakpoint fail with an I/O error, and lets the other blocked calls continue."""
         if self._blocked_calls and self._fired_at is not None:
             listener, call = self._blocked_calls.pop(0)
             self._fire_at_call(TrapMode.FAIL, self._fired_at, listener, call)
@@ -101,7 +102,8 @@ class CrashTrap:
             self._fired_listener = listener
             self._fire_at_call(mode, point, listener, call)
         elif self._fired_listener is listener and self._blocked_calls:
-            # Later calls are blocked too, because other threads could otherwise change files after the chosen call.
+            # One thread of the node is already blocked at the breakpoint. The calls of its other threads are blocked
+            # too, so that they cannot change any files in the meantime.
             self._blocked_calls.append((listener, call))
         else:
             self._pass_call(listener, call)

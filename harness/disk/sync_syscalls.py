@@ -1,8 +1,8 @@
-"""Works out from the arguments of an intercepted system call which data the call makes durable.
+"""Determines which data an intercepted system call will make durable, before the call runs.
 
-The call has not run yet at that time. Most syncs make the current content of a file durable. A synchronous write, such
-as one with RWF_DSYNC, makes its own data durable. Opening a file with O_DSYNC turns all later writes into synchronous
-writes. sync_file_range(2) does not count as a sync, because its manual gives no guarantee of durability.
+A sync such as fsync(2) makes a file's current content durable. A synchronous write, such as one with RWF_DSYNC, makes
+only the written data durable. Opening a file with O_DSYNC makes all later writes synchronous. sync_file_range(2) is
+ignored, because it does not guarantee durability.
 """
 
 from __future__ import annotations
@@ -41,12 +41,16 @@ FIRST_NEGATIVE_OFFSET = 1 << 63
 
 
 class SyncEffect(msgspec.Struct, frozen=True):
-    """Describes the data that a call makes durable: the current content of a file, or data that will be written."""
+    """Describes which data a system call makes durable.
+
+    For a sync, this is a file's current content. For a synchronous write, it is the data being written.
+    """
 
     # `path` leads to the file through /proc. It is None if the call syncs all files.
     path: str | None = None
     is_sync_write: bool = False
-    # These offsets delimit a synchronous write. An end of 0 means that all future writes to the file are synchronous.
+    # The byte range that a synchronous write covers. If `end_offset` is 0, the range is unknown, and all writes to the
+    # file are treated as synchronous.
     start_offset: int = 0
     end_offset: int = 0
     may_create: bool = False  # The call is an open() with O_CREAT, so the file may not exist yet.
@@ -88,7 +92,7 @@ def _proc_path_of_fd(call: SystemCall, fd: int) -> str:
 
 
 def _proc_path_of_opened_file(listener: SeccompListener, call: SystemCall) -> str:
-    """Returns a path through /proc to the file that the call opens, which also works if the caller is a container."""
+    """Returns a path through /proc to the file that an open() call names. This also works for nodes in containers."""
     if call.name == "open":
         directory_fd, path = AT_FDCWD, read_path_argument(listener, call, 0)
     else:
@@ -124,7 +128,10 @@ def _total_iovec_bytes(memory_fd: int, iov_pointer: int, iov_count: int) -> int:
 
 
 def _effect_of_sync_write(call: SystemCall, fd: int, offset: int, length: int) -> SyncEffect:
-    """Returns the effect of one synchronous write. Its range is unknown if it appends or uses the file position."""
+    """Describes the file and the byte range that one synchronous write makes durable.
+
+    The range is left out if it is unknown, because the write appends or uses the current file position.
+    """
     fdinfo = Path(f"/proc/{call.thread_id}/fdinfo/{fd & INT_MASK}").read_text(encoding="ascii")
     open_flags = int(fdinfo.split()[3], 8)
     path = _proc_path_of_fd(call, fd)

@@ -1,8 +1,8 @@
 """Keeps a copy of one file as of its last sync, and decides which unsynced changes survive a power cut.
 
-The store is blocked while a file is copied, so a file that is synced very often is copied only now and then. The other
-syncs are deferred: all data that the file has at its next copy counts as synced. A real disk may also write data
-earlier than it must, so deferring a sync never makes a correct store lose data.
+The store has to wait while the file is copied. So if the file is synced very often, some syncs skip the copy, and the
+file is copied later. That later copy may include data that was never synced. This is harmless, because a real disk may
+also save data without a sync.
 """
 
 from __future__ import annotations
@@ -22,13 +22,17 @@ from splitbrain.harness.disk.sparse_files import (
     open_or_create_file,
 )
 
-# A file is copied when it is synced, which blocks the store. So copying may take at most this fraction of the time.
+# To simulate power cuts, a backup copy of a file is made when the store syncs it. The store has to wait meanwhile, so
+# these copies may take at most this fraction of the time.
 MAX_COPY_TIME_FRACTION = 0.01
-# However fast the copying is, two copies of a file are on average at least this far apart.
+# A synced file is backed up for simulated power cuts. On average, at least this much time passes between two backups of
+# the same file, even if copying is fast.
 MIN_COPY_INTERVAL_SECONDS = 0.25
-# An idle file saves up this many seconds of its copying rate limit, so that occasional syncs are copied at once.
+# Backups of a synced file are rate limited, as by a token bucket. The bucket holds this many seconds of credit, so a
+# file that is rarely synced can be backed up at once.
 COPY_BURST_SECONDS = 2.0
-# While a file is synced nonstop, copying waits for a pause this long, since the next sync would outdate the copy.
+# If a file is synced nonstop, its backup is postponed until there has been no sync for this long. An earlier backup
+# would be out of date right away.
 MIN_SYNC_PAUSE_SECONDS = 0.1
 CHANGE_SURVIVAL_PROBABILITY = 0.5
 
@@ -53,13 +57,16 @@ class DurableFile:
 
         If the file is synced very often, the copy is postponed unless `copy_now` is true.
         """
-        # The flag stays set if copying fails, so that the copy is tried again before the next power cut.
+        # `has_deferred_sync` is set before copying. If copying fails, it is then retried before the next power cut.
         self.has_deferred_sync = True
         if copy_now or not self.try_defer_sync():
             self.update_copy()
 
     def try_defer_sync(self) -> bool:
-        """Records a sync, but postpones the copy of the file. Returns False, and does nothing, if a copy is due now."""
+        """Notes that the file was synced, but postpones the slow work of saving a copy of its content.
+
+        Returns False, and does nothing, if it is time to save a new copy.
+        """
         now = time.monotonic()
         if now >= self._next_copy_time:
             return False
@@ -78,9 +85,10 @@ class DurableFile:
         self._next_copy_time = allowance_start_time + interval_seconds
 
     def apply_power_cut_to_copy(self, rng: Random | None) -> int:
-        """Turns the copy into the file as it would be after a power cut, and returns the number of lost blocks.
+        """Simulates a power cut for this file, and returns the number of lost blocks.
 
-        Without `rng`, only synchronous writes survive.
+        The result is built in the saved copy of the file, which starts with the synced data. Synchronous writes are
+        always added to it. If `rng` is given, a random part of the other unsynced changes is added too.
         """
         if self.has_deferred_sync or self.are_all_writes_synchronous:
             self.update_copy()
@@ -91,7 +99,8 @@ class DurableFile:
             if current_size > synced_size:
                 lost_blocks += self._copy_surviving_appends(copy_fd, synced_size, current_size, rng)
             elif current_size < synced_size:
-                # An unsynced truncation survives by chance, or always if there was also a synchronous write.
+                # The file was truncated after its last sync. Whether the truncation survives the power cut is random.
+                # It always survives if the file also had a synchronous write since that sync.
                 if self.sync_written_blocks or _does_change_survive(rng):
                     os.ftruncate(copy_fd, current_size)
                 else:
@@ -99,7 +108,10 @@ class DurableFile:
         return lost_blocks
 
     def _copy_surviving_overwrites(self, copy_fd: int, common_size: int, rng: Random | None) -> int:
-        """Lets each overwritten block survive or not, independently. Returns the number of lost blocks."""
+        """Decides for each block that was overwritten since the last sync whether its new content survives a power cut.
+
+        Surviving blocks are written to `copy_fd`. Returns the number of blocks that keep their old content.
+        """
         lost_blocks = 0
         for offset in iter_data_block_offsets(self.fd, 0, common_size):
             length = min(BLOCK_BYTES, common_size - offset)

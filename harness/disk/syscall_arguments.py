@@ -24,10 +24,10 @@ def build_proc_fd_path(call: SystemCall, fd: int) -> str:
 
 
 def resolve_path_through_proc(call: SystemCall, directory_fd: int, path: str) -> str:
-    """Returns a path through /proc to the file that `path` means to the caller. The file need not exist.
+    """Converts a path in a node's system call into a path through /proc that the harness can open.
 
-    Symbolic links are followed here, because the kernel would look for an absolute target on the host, and not in the
-    caller's container.
+    The file does not have to exist. This function follows symbolic links itself. The kernel would resolve a link to an
+    absolute path on the host, instead of in the node's container.
     """
     root = f"/proc/{call.thread_id}/root"
     resolved = root if path.startswith("/") else build_proc_fd_path(call, directory_fd)

@@ -44,13 +44,14 @@ class DiskDaemonClient:
 
     def __init__(self, error_log: IO[bytes], on_error: Callable[[BaseException], None]) -> None:
         """Creates a client whose daemons start on demand. `on_error` is called if a daemon exits unexpectedly."""
-        # Daemons start later and write to this log. The caller may have closed it by then, so its descriptor is copied.
+        # The log's file descriptor is duplicated, because the caller may close `error_log` before all disk daemons have
+        # been started.
         self._error_log = open(error_log.name, "ab", opener=lambda *_: os.dup(error_log.fileno()))  # noqa: SIM115
         self._on_error = on_error
         self._daemons: dict[str, DaemonProcess] = {}
         self._servers_by_launcher_folder: dict[Path, socket.socket] = {}
         self._nodes_with_intercepted_writes: set[str] = set()
-        # A node has no daemon before its first start, so a crash that is requested earlier is kept here until then.
+        # Breakpoints that were set before a node's first start. They wait here until the node's disk daemon exists.
         self._pending_traps: dict[str, TrapSpec] = {}
         # These messages say why the processes in a node's container cannot be inspected.
         self._inspection_errors: dict[str, str] = {}
@@ -65,7 +66,7 @@ class DiskDaemonClient:
         syscalls = SYNC_SYSCALLS | FILE_CHANGE_SYSCALLS
         if node in self._nodes_with_intercepted_writes:
             syscalls |= WRITE_SYSCALLS
-        # The node's container may have been killed since the launcher connected.
+        # Sending fails if the node's container has just been killed. That is harmless, so the error is ignored.
         with suppress(ConnectionError):
             launcher_socket.send(serialize_seccomp_filter(syscalls))
         self._daemons[node].rpc.call_method(
@@ -122,7 +123,7 @@ class DiskDaemonClient:
     def _read_mounts_of_launcher(
         self, node: str, data_folder: Path, launcher_socket: socket.socket
     ) -> MountTable | None:
-        """Returns the mounts of the container whose launcher waits for its filter, or None if they cannot be read."""
+        """Returns the mounts of the container at the other end of the socket, or None if they cannot be read."""
         pid, uid, _ = UCRED.unpack(launcher_socket.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, UCRED.size))
         if not pid:
             self._inspection_errors[node] = (
@@ -136,7 +137,7 @@ class DiskDaemonClient:
                 f"{node} runs as user {uid}, whose processes Splitbrain may not inspect: run Splitbrain as root"
             )
         except OSError:
-            pass  # The container has been killed since the launcher connected.
+            pass  # The container has just been killed, so it has no mounts to read.
         return None
 
     def close(self) -> None:

@@ -54,7 +54,8 @@ class NodeDisk:
         self._loop = loop
         self._data_folder = data_folder
         self._durable_state = DurableState(data_folder)
-        # This says why a sync could not be recorded, if that happened. A power cut is then refused as unreliable.
+        # The error message, if a sync could not be recorded. After such an error, `cut_power` refuses to run, because
+        # it might discard data that the store has synced.
         self._tracking_error: str | None = None
         self._sync_faults: list[SyncFault] = []
         self._delayed_syncs: dict[Timer, InterceptedSync] = {}
@@ -70,11 +71,11 @@ class NodeDisk:
     ) -> None:
         """Starts to intercept the file system calls of a node that is being launched.
 
-        The launching process installs a seccomp filter, and sends the filter's listener descriptor over the socket. The
-        node's calls then arrive on that descriptor.
+        The process that launches the node installs a seccomp filter. It then sends the filter's listener (a file
+        descriptor) over `launcher_socket`. The node's calls arrive on that listener.
 
-        `pending_trap` is a breakpoint on those calls that was requested before this daemon started. `mounts` is given
-        if the node runs in a container.
+        If a breakpoint was set before this daemon started, it is passed as `pending_trap`. `mounts` is None unless the
+        node runs in a container.
         """
         self._volumes = None if mounts is None else ContainerVolumes(mounts)
         self._namer.set_volumes(self._volumes)
@@ -118,7 +119,7 @@ class NodeDisk:
         listener.close()
 
     def _handle_untrapped_call(self, listener: SeccompListener, call: SystemCall) -> None:
-        """Responds to a system call at which no crash is planned. Active faults may delay or fail a sync."""
+        """Handles a system call that hit no breakpoint. If it is a sync, a fault may delay it or make it fail."""
         if self._try_fsync_fast_path(call):
             listener.continue_call(call)
             return
@@ -140,9 +141,10 @@ class NodeDisk:
             self._record_and_continue_sync(sync)
 
     def _try_fsync_fast_path(self, call: SystemCall) -> bool:
-        """Handles the most common intercepted call quickly: an fsync of a file that is synced very often.
+        """Quickly handles the most common case: an fsync of a file that is synced very often.
 
-        The sync is only noted, and the file is copied later. Returns False if the call needs the full handling.
+        The sync is counted, but saving the file's content for a simulated power cut is postponed. Returns False if this
+        shortcut does not apply.
         """
         if call.name not in FSYNC_SYSCALLS or self._sync_faults:
             return False
@@ -176,7 +178,7 @@ class NodeDisk:
         return []
 
     def _concerns_disk(self, effect: SyncEffect) -> bool:
-        """Returns False for a sync of a container's file that is in none of its volumes."""
+        """Returns whether a sync matters for disk faults. In a container, syncs of files outside the volumes do not."""
         return self._volumes is None or effect.path is None or not self._volumes.is_outside(effect.path)
 
     def _delay_sync(self, sync: InterceptedSync, delay_seconds: float) -> None:
@@ -199,16 +201,16 @@ class NodeDisk:
         continued_at = time.monotonic()
         sync.listener.continue_call(sync.call)
         for effect in effects_on_new_files:
-            # If a file that was created with O_DSYNC cannot be found, the node has probably renamed it already.
-            # Any new file could be the renamed one, so writes to all new files count as durable, to be safe.
+            # O_DSYNC makes all writes to the new file durable, so a power cut must not discard them. If the file cannot
+            # be found, the node has probably renamed it already. Its new name is unknown, so the writes to all new
+            # files are treated as durable.
             if not self._record_effect_after_creation(effect):
                 self._durable_state.assume_sync_writes_for_new_files(continued_at)
 
     def _record_effect_after_creation(self, effect: SyncEffect) -> bool:
-        """Handles an open() that creates a file with O_DSYNC, a flag that makes every write to the file durable.
+        """Waits until an open() with O_DSYNC has created its file, and then marks all writes to the file as durable.
 
-        The file does not exist until the call has run, so this method waits for it before it records the flag. Returns
-        False if the file does not appear in time.
+        Returns False if the file does not appear in time.
         """
         deadline = time.monotonic() + FILE_CREATION_TIMEOUT_SECONDS
         while not self._try_record_effect(effect):
@@ -218,7 +220,10 @@ class NodeDisk:
         return True
 
     def _try_record_effect(self, effect: SyncEffect) -> bool:
-        """Records the data that a call makes durable. Returns False for a synchronous write to a missing file."""
+        """Records the data that a system call makes durable.
+
+        Returns False if the caller may have to try again, because the file of a synchronous write does not exist yet.
+        """
         try:
             if effect.path is None:
                 self._durable_state.record_sync_of_all_files()
@@ -227,7 +232,8 @@ class NodeDisk:
             else:
                 self._durable_state.record_sync(effect.path)
         except (FileNotFoundError, ProcessLookupError):
-            # An fsync of a missing file saves nothing. But open(O_DSYNC) may yet create the file, and needs a retry.
+            # The file does not exist. For an fsync, there is then nothing to record. An open() with O_DSYNC may be
+            # about to create the file, so False tells the caller to try again.
             return not effect.is_sync_write
         except OSError as error:
             self._tracking_error = f"the synced data could not be copied: {error}"

@@ -1,13 +1,12 @@
-"""Tracks which part of a data folder is durable, and rolls the folder back to that state at a power cut.
+"""Tracks which data in a data folder is durable, and rolls the folder back to that state at a simulated power cut.
 
-A folder next to the data folder holds a copy of each file as of its last sync (`synced_file_copy.py`). Unsynced data
-may survive in part: a prefix of the data that was appended, and any of the blocks that were overwritten. A store that
-acknowledges a write before it syncs therefore loses that write, while a store that syncs first loses nothing.
+Synced data always survives. For this, a second folder holds a copy of each file as of its last sync
+(`synced_file_copy.py`). A random part of the unsynced data may survive too. So a store can lose an acknowledged write
+only if it did not sync the write first.
 
-Changes of names (creations, renames and removals) become durable with the next sync of any file, as on ext4 and XFS,
-whose journal keeps them in order. The journal may also be written without a sync, so a new file may keep its name and
-lose any part of its content. A power cut with `strict_names` follows POSIX instead, where only a sync of a directory
-makes the names in it durable (`durable_directory_entries.py`).
+Creations, renames and removals of files become durable with the next sync of any file, as on ext4 and XFS. They may
+also survive without a sync, so a new file can keep its name but lose its content. With `strict_names`, only a sync of
+the file's directory guarantees that they survive, as in POSIX (`durable_directory_entries.py`).
 """
 
 from __future__ import annotations
@@ -65,7 +64,8 @@ class DurableState:
         # `_journaled_names` holds the paths that would survive a power cut on a journaling file system such as ext4.
         self._journaled_names: dict[Path, os.stat_result] = {}
         self._symlink_targets: dict[Path, Path] = {}
-        # Unchanged directory mtimes let a sync skip listing the folder. An mtime too recent to trust is stored as 0.
+        # The mtime of each directory when the data folder was last listed. If no mtime has changed, the folder need not
+        # be listed again. A very recent mtime is stored as 0, because another change could get the same mtime.
         self._directory_mtimes_ns: dict[str, int] = {}
         self._strict_names = DurableNames(data_folder)
         # `_files` includes removed files, which a power cut can bring back if their directory was not synced.
@@ -89,7 +89,10 @@ class DurableState:
             file.record_sync(copy_now=True)
 
     def prepare_power_cut(self) -> None:
-        """Brings the copies of all synced files up to date, and from now on copies a file at every sync."""
+        """Makes sure that a simulated power cut will know exactly which data was synced.
+
+        From now on, a backup copy of a file is saved at each of its syncs. Backups that were postponed are made now.
+        """
         if not self.is_tracking:
             self.start_tracking()
         self._is_power_cut_expected = True
@@ -99,10 +102,7 @@ class DurableState:
                 file.update_copy()
 
     def cancel_power_cut(self) -> None:
-        """Returns to the cheaper way of tracking syncs, because no power cut is expected any more.
-
-        `prepare_power_cut` makes every sync copy its file. After this call, frequent syncs copy it only now and then.
-        """
+        """Undoes `prepare_power_cut`. To save time, a file is no longer backed up at every one of its syncs."""
         self._is_power_cut_expected = False
 
     def try_defer_sync(self, inode: Inode) -> bool:
@@ -115,9 +115,9 @@ class DurableState:
         return True
 
     def record_deferred_names(self) -> None:
-        """Marks all current file names as durable, if an earlier fsync postponed that work to save time.
+        """Marks all current file names as durable, if an earlier fsync skipped that step to save time.
 
-        A name that has changed between that fsync and this call therefore counts as durable too.
+        A file that was created or renamed since that fsync then counts as durable too.
         """
         if self._has_deferred_names:
             self._update_journaled_names()
@@ -170,8 +170,9 @@ class DurableState:
     def assume_sync_writes_for_new_files(self, since_time: float) -> None:
         """Treats every write to a recently created file as durable, so that a power cut cannot wrongly discard it.
 
-        This is needed if a file was opened with O_DSYNC, but renamed before the daemon could identify it. It could then
-        be any file that has appeared since `since_time`, which is a `time.monotonic` value.
+        This is the fallback when the store creates a file with O_DSYNC, and renames the file before the harness has
+        found it. The new name is unknown, so all files discovered since `since_time` (from `time.monotonic`) are
+        treated this way.
         """
         self._update_journaled_names()
         for file in self._files.values():
@@ -236,7 +237,8 @@ class DurableState:
         while True:
             listed_at_ns = time.time_ns()
             names = dict(_walk_folder(self._data_folder))
-            # A listing can miss a file during its rename. So if one is missing, it repeats until two listings agree.
+            # A listing can miss a file that is being renamed. So if a known file is missing, the folder is listed
+            # again, until the file appears or two listings in a row are equal.
             listed_inodes = {inode_from_stat_result(status) for status in names.values()}
             if expected_inodes <= listed_inodes or names.keys() == previous_names.keys():
                 return listed_at_ns, names
@@ -304,7 +306,8 @@ class DurableState:
     def _choose_strict_names(self, rng: Random | None) -> FileTree:
         """Returns the directory tree that survives a power cut under strict POSIX rules.
 
-        Each directory independently keeps either its entries as of its last fsync or its current entries.
+        A separate random choice is made for each directory. The directory either keeps its current entries, or goes
+        back to the entries that it had at its last fsync.
         """
         self._update_journaled_names()
         current_tree = self._journaled_tree()
@@ -361,23 +364,23 @@ def _blocks_for_size(size_bytes: int) -> int:
 
 
 def _with_current_modes_and_owners(tree: FileTree, current_names: dict[Path, os.stat_result]) -> FileTree:
-    """Returns the tree with the current status of each file that still exists.
+    """Returns a copy of `tree` in which each file that still exists has its current mode and owner.
 
-    chmod(2) and chown(2) are not intercepted and change no mtime, so the status from the last listing may be outdated
-    even though the store has synced since.
+    The values in `tree` may be out of date, because the harness does not notice calls of chmod(2) and chown(2). Those
+    calls are not intercepted, and do not change any mtime.
     """
     statuses = {inode_from_stat_result(status): status for status in current_names.values()}
     updated_tree = dict(tree)
     for path, entry in tree.items():
         status = statuses.get(entry.inode)
-        # The inode of a removed symbolic link may have been reused for a file of another type.
+        # The file types must match, because the inode number of a removed symbolic link may have been reused.
         if status and stat.S_IFMT(status.st_mode) == stat.S_IFMT(entry.status.st_mode):
             updated_tree[path] = entry._replace(status=status)
     return updated_tree
 
 
 def _restore_mode_and_owner(path: Path, status: os.stat_result) -> None:
-    # The owner comes first, because chown(2) clears the set-user-ID and set-group-ID bits.
+    # The owner is restored before the mode, because chown(2) clears the set-user-ID and set-group-ID bits.
     _restore_owner(path, status)
     path.chmod(stat.S_IMODE(status.st_mode))
 
