@@ -6,8 +6,8 @@ longer affect the verdict.
 The search needs to know each operation's outcome in advance. So it processes an event only after all operations invoked
 before that event have ended. It therefore lags behind the history by about the duration of one operation.
 
-Knowing outcomes in advance, such as the element that a dequeue will return, can reveal a violation a few events early.
-A check of the history up to that event alone would not fail yet, but would find the same violation later.
+Because the search knows outcomes in advance, it may report a violation a few events early. For example, it may already
+know which element a running dequeue will return.
 """
 
 from __future__ import annotations
