@@ -1,15 +1,18 @@
 """Checks a history of transactions against a consistency model, and builds the verdict with its explanation.
 
-The analysis flattens the history into a table (`transaction_table.py`), infers the dependencies between transactions
-(`list_append.py` or `rw_register.py`), searches the dependency graph for cycles (`cycles.py`), and maps the anomalies
-to consistency models (`consistency_models.py`).
+The analysis has four steps:
 
-A forbidden cycle of edges that are certain rules the model out. Without such a cycle, the model holds if the version
-order is known, as it mostly is for lists. Otherwise the verdict is valid only if `version_order_search.py` finds a
-version order that produces no forbidden cycle.
+1. Flatten the history into a table (`transaction_table.py`).
+2. Infer the dependencies between transactions (`list_append.py` or `rw_register.py`).
+3. Search the dependency graph for cycles (`cycles.py`).
+4. Work out which consistency models the anomalies rule out (`consistency_models.py`).
 
-Whether a kind of cycle exists is decided in linear time, and only the search for its shortest instance has a limit. If
-reaching that limit leaves open whether the model holds, the verdict is unknown.
+If the graph has a cycle that the model forbids, the history is invalid. If it has none, the history is valid, provided
+that the order of each key's writes is known. For lists, it mostly is. Otherwise `version_order_search.py` must find an
+order of the writes that creates no forbidden cycle.
+
+Testing whether a kind of cycle exists takes linear time. Only the search for the shortest example has a limit. If that
+limit leaves the answer open, the verdict is unknown.
 """
 
 from __future__ import annotations
@@ -108,10 +111,10 @@ def analyze_history(
 
 
 class ConsistencyDecision(NamedTuple):
-    """States whether a consistency model holds.
+    """States whether a consistency model holds. `reason` explains an unknown verdict.
 
-    `reason` explains an unknown verdict. `unorderable` is set if the verdict is invalid because these transactions have
-    no valid version order.
+    Some transactions form a forbidden cycle no matter how their writes are ordered. If that is why the history is
+    invalid, `unorderable` holds the reads and writes of those transactions.
     """
 
     verdict: str
@@ -126,7 +129,8 @@ def decide_consistency(
     counts = analysis.anomaly_counts()
     if _forbids_any_anomaly(consistency_model, counts):
         return ConsistencyDecision(INVALID)
-    # A search that stopped early may have missed a kind of cycle that this model forbids.
+    # No forbidden anomaly was found. But if the analysis stopped early, it may have missed one, so the verdict is
+    # unknown.
     incomplete_reason = analysis.incomplete_reason or "; ".join(analysis.cycles.limit_messages)
     if incomplete_reason:
         return ConsistencyDecision(UNKNOWN, incomplete_reason)
@@ -138,13 +142,14 @@ def decide_consistency(
     findings = analysis.findings
     if query.cycle_kind is None or findings.build_order_facts is None:
         return ConsistencyDecision(VALID)
-    # No forbidden cycle was found. But the reads may not reveal the order of all writes to a key, and each possible
-    # order adds edges to the graph. So the code further below searches for an order that creates no forbidden cycle.
-    # List-append histories can skip that search if the graph has no cycle at all. Such a history is serializable, which
-    # satisfies the requested model too. The graph has no cycle if the model itself forbids all cycles (G2_ITEM), or if
-    # no anomaly violates `serializable_model`. That is the variant of serializability that counts process or real-time
-    # edges only if the requested model does.
+    # No forbidden cycle was found so far. But the reads may not reveal the order of all writes to a key, and each
+    # possible order adds edges to the graph. So the code below must search for an order that creates no forbidden
+    # cycle.
     serializable_model = consistency_models.SERIALIZABLE_BY_SUFFIX[query.suffix]
+    # A list-append history needs no search for an order of its writes if its graph has no cycle at all. Such a history
+    # is serializable, so it satisfies the requested model too. If that model also demands process order or real-time
+    # order, `serializable_model` does as well. A model that forbids G2-item forbids all cycles, so the absence of
+    # cycles is already known for it.
     if findings.is_list_append and (
         query.cycle_kind == G2_ITEM or not _forbids_any_anomaly(serializable_model, counts)
     ):
@@ -179,7 +184,8 @@ def _undecided_because_stronger_model_fails(
 ) -> ConsistencyDecision:
     """Returns "unknown" for a consistency model that the checker cannot verify directly.
 
-    The checker confirms such a model by verifying a stronger one. If the stronger model is violated, nothing follows.
+    The checker tried to verify a stronger model instead, and the history violates that one. The weaker model may or may
+    not hold.
     """
     reason = (
         f"the checker can't find all that {consistency_model} forbids, "
@@ -261,8 +267,8 @@ def _select_cycle(analysis: TransactionAnalysis, violations: list[str]) -> Cycle
 def _find_stale_reader(analysis: TransactionAnalysis, cycle: Cycle | None, txns: list[int]) -> int:
     """Chooses the transaction among `txns` that the report blames, preferably one that read an outdated value.
 
-    That is the source of an rw edge in the cycle, since it missed the write of the edge's target. If there is no such
-    transaction, the last one in `txns` is returned.
+    An rw edge in the dependency cycle leads from such a reader to the write that it missed. If no rw edge starts in
+    `txns`, this returns the last of `txns`.
     """
     if analysis.refutation and analysis.refutation.proof:
         cycle = analysis.refutation.proof[0].cycle

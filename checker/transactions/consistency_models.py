@@ -119,7 +119,8 @@ _IMPLIED_ANOMALIES: dict[str, tuple[str, ...]] = {
     "G0": ("G1c",),
     "G-single": ("G-nonadjacent",),
     "G-nonadjacent": ("G2-item",),
-    # Reads such as [1, 2] and [2, 1] cannot both show a committed state, so one counts as an aborted read (G1a).
+    # If two reads return [1, 2] and [2, 1], at most one of them shows a committed state. The other read saw uncommitted
+    # data, so it counts as an aborted read (G1a).
     "incompatible-order": ("G1a",),
     "dirty-update": ("G1a",),
     "future-read": ("G1c",),  # A transaction that reads its own later write depends on itself.
@@ -150,16 +151,17 @@ The checker confirms such a model only by confirming the stronger one.
 
 
 class OrderQuery(NamedTuple):
-    """Describes which dependency cycles a consistency model forbids, for the search for a valid order of the writes.
+    """Describes which dependency cycles a consistency model forbids.
 
-    Cycles of `cycle_kind` and of more severe kinds are forbidden. `cycle_kind` is None if the model's verdict does not
-    depend on the order of the writes. `suffix` is "-process" or "-realtime" if a cycle may also use such edges.
-
-    Some models cannot be checked directly. For them, `stronger_model` names a stricter model that is checked instead.
+    The checker needs this when it searches for an order of the writes that satisfies the model.
     """
 
+    # The mildest kind of cycle that the model forbids, such as G-single. Worse kinds, such as G0, are forbidden too.
+    # This is None if the order of the writes cannot affect the verdict.
     cycle_kind: str | None
+    # "-process" or "-realtime" if the model also forbids cycles with process edges or real-time edges, and else "".
     suffix: str
+    # Some models cannot be checked directly. For those, this names a stricter model that is checked instead.
     stronger_model: str | None = None
 
 
@@ -194,8 +196,11 @@ def model_forbids_anomaly(model: str, anomaly: str) -> bool:
 def classify_models_by_anomalies(anomalies: Iterable[str]) -> Mapping[str, list[str]]:
     """Works out which consistency models a history with these anomalies violates, and which may still hold.
 
-    The result has three lists of models. Under the key "all_not" are all violated ones, and under "not" only the
-    weakest of those. Under "may_hold" are the strongest models that these anomalies do not violate.
+    The result has three lists:
+
+    - "all_not" lists all violated models.
+    - "not" lists only the weakest violated models.
+    - "may_hold" lists the strongest models that these anomalies do not violate.
     """
     ruled_out, weakest_ruled_out, strongest_remaining = _classify_models(frozenset(anomalies))
     return {"not": list(weakest_ruled_out), "all_not": list(ruled_out), "may_hold": list(strongest_remaining)}

@@ -9,16 +9,12 @@ The kinds follow Adya, "Weak Consistency" (1999), sections 3 and 4:
   Gotsman, PODC 2016).
 - G2-item has two rw edges in a row.
 
-A cycle that needs a process edge or a real-time edge gets the suffix -process or -realtime. Such cycles are searched
-only if the dependencies alone form no cycle of that kind.
+A cycle that needs a process edge or a real-time edge gets the suffix -process or -realtime. The search looks for such
+cycles only if the dependencies alone form no cycle of that kind.
 
-*Real-time edges are never added to the graph.* Suppose that a cycle has two real-time edges, T1 -> T2 and T3 -> T4,
-meaning that T1 returned before T2 began, and T3 returned before T4 began. Then T1 returned before T4 began, or T3
-returned before T2 began. (Otherwise T1 returned after T4 began and hence after T3 returned, while T3 returned after T2
-began and hence after T1 returned.) So either T1 -> T4 closes the segment T4 ... T1, or T3 -> T2 closes the segment
-T2 ... T3. By induction, every cycle with real-time edges has a segment that a single real-time edge closes. In other
-words, some transaction B reaches, through dependencies alone, a transaction that had returned before B began. Finding
-B only requires the minimum completion index over the nodes that each node reaches, which takes linear time.
+Real-time edges are never added to the graph. Instead, the search looks for a chain of dependencies that leads back in
+time: from a transaction T to one that returned before T began. That takes linear time, and `_find_realtime_starts`
+explains why it is enough.
 """
 
 from __future__ import annotations
@@ -61,8 +57,9 @@ _EDGES_PER_BUDGET_STEP = 64
 class CycleStep(msgspec.Struct, frozen=True):
     """One edge of a dependency cycle, from one transaction to another.
 
-    `first_mop` and `last_mop` are the micro-operations (reads or writes) that cause the dependency. They differ only if
-    the edge passes through helper nodes of the graph; see `EdgeList.add_all_pairs`.
+    `first_mop` and `last_mop` are the indices of the reads or writes that cause the dependency. Usually they are equal.
+    But `EdgeList.add_all_pairs` stores some dependencies as a path of several edges. The two then come from the first
+    and the last edge of that path.
     """
 
     source: int
@@ -168,12 +165,9 @@ def _charge_budget_for_graph_pass(meter: BudgetMeter, graph: CsrGraph) -> None:
 def _kinds_without_cycle(graph: DependencyGraph, extra_edges: int) -> list[str]:
     """Returns the kinds of cycles (G0, G1c, ...) that do not occur in the dependency graph.
 
-    The caller then tests whether these appear once process or real-time edges are added. The edge types in the bit mask
-    `extra_edges` count here in addition to ww, wr and rw.
+    `extra_edges` is a bit mask of further edge types, such as process edges, that the cycles may use.
 
-    Each test takes linear time, because it only asks whether some graph is acyclic. For G-nonadjacent, that graph is
-    the one from `_build_nonadjacent_rw_graph`. The same test rules out G-single, because a cycle with a single rw edge
-    has no two rw edges in a row either.
+    This takes linear time, because each test only asks whether some graph is acyclic.
     """
     if graph.is_acyclic(_DEPENDENCIES | extra_edges):
         return list(_PATTERNS)
@@ -182,6 +176,8 @@ def _kinds_without_cycle(graph: DependencyGraph, extra_edges: int) -> list[str]:
         kinds.append("G0")
     if graph.is_acyclic(_WW_WR | extra_edges):
         kinds.append("G1c")
+        # This tests for any cycle that never has two rw edges in a row. That covers G-single too, which has only one rw
+        # edge.
         if _build_nonadjacent_rw_graph(graph, extra_edges).is_acyclic(_DEPENDENCIES | extra_edges):
             kinds += ["G-single", "G-nonadjacent"]
     return kinds
@@ -199,7 +195,8 @@ def _build_nonadjacent_rw_graph(graph: CsrGraph, extra_edges: int) -> CsrGraph:
     leaves_first_copy = leaves_second_copy | is_rw
     first_copy_target = np.where(is_rw, graph.target + count, graph.target)
     second_copy_target = np.where(is_auxiliary, graph.target + count, graph.target)
-    # Both halves are sorted by source node, and the second half has higher node numbers, so the result is sorted too.
+    # `CsrGraph` needs its edges sorted by source node. They are: the original edges were sorted, and the edges of the
+    # second copy of the graph come last and have higher node numbers.
     source = np.concatenate([graph.source[leaves_first_copy], graph.source[leaves_second_copy] + count])
     target = np.concatenate([first_copy_target[leaves_first_copy], second_copy_target[leaves_second_copy]])
     kind = np.concatenate([graph.kind[leaves_first_copy], graph.kind[leaves_second_copy]])
@@ -207,19 +204,19 @@ def _build_nonadjacent_rw_graph(graph: CsrGraph, extra_edges: int) -> CsrGraph:
 
 
 def _kinds_closed_by_real_time(graph: DependencyGraph, candidates: list[str]) -> list[str]:
-    """Returns those kinds of cycles in `candidates` that occur if a cycle may also use one real-time edge."""
+    """Returns the kinds of cycles, among `candidates`, that appear once real-time order is taken into account."""
 
     def has_path_to_the_past(kind: str) -> bool:
         starts, _ = _find_realtime_starts(graph, kind)
         return len(starts) > 0
 
-    # The last candidate is the most general kind of cycle, so test it first.
-    # Usually even that kind is absent, and then all the others are absent too.
+    # `candidates` ends with its most general kind of cycle. If that kind is absent, as it usually is, then all kinds
+    # are absent. So testing it first saves time.
     if not candidates or not has_path_to_the_past(candidates[-1]):
         return []
     kinds = {kind for kind in candidates if kind != "G-nonadjacent" and has_path_to_the_past(kind)}
-    # The G-nonadjacent test accepts any cycle without two rw edges in a row, including G0, G1c and G-single.
-    # So if one of those was found, the expensive test would succeed and is skipped.
+    # The test for G-nonadjacent is expensive. It looks for any cycle that never has two rw edges in a row. G0, G1c and
+    # G-single are such cycles, so if one of them was found, the answer is already known to be yes.
     if "G-nonadjacent" in candidates and (kinds & {"G0", "G1c", "G-single"} or has_path_to_the_past("G-nonadjacent")):
         kinds.add("G-nonadjacent")
     return [kind for kind in candidates if kind in kinds]
@@ -228,12 +225,14 @@ def _kinds_closed_by_real_time(graph: DependencyGraph, candidates: list[str]) ->
 def _find_realtime_starts(graph: DependencyGraph, kind: str) -> tuple[Ints, Ints]:
     """Finds the transactions at which a cycle with one real-time edge can start.
 
-    A transaction T qualifies if a path of dependencies leads from T to a transaction that returned before T began. The
-    real-time edge from there back to T closes the cycle. The path may use only the edge types that the anomaly `kind`
-    allows.
+    A transaction T qualifies if its dependencies lead to a transaction U that returned before T began. The real-time
+    edge from U to T closes the cycle. The path to U may use only the edge types that the anomaly `kind` allows.
 
-    Returns two arrays: these transactions, and for each the earliest completion (event index) that its paths reach.
+    Returns two arrays: every such T, and the event index at which its earliest U returned.
     """
+    # It is enough to look for cycles with one real-time edge. Suppose that a cycle has two, A -> B and C -> D, and that
+    # A returned no later than C. Then A also returned before D began, so A -> D is a real-time edge too. Taking that
+    # shortcut gives a cycle with fewer real-time edges, and this can be repeated until one is left.
     search_graph: CsrGraph = graph
     returned = graph.completion_indices()
     base_edges = {"G0": WW, "G1c": _WW_WR, "G-single": _WW_WR}.get(kind, _DEPENDENCIES)
@@ -251,8 +250,8 @@ def _find_realtime_starts(graph: DependencyGraph, kind: str) -> tuple[Ints, Ints
         numba_kernels.find_earliest_reachable_completions, columns, order, base_edges, earliest, earliest_via_rw
     )
     if kind == "G-single":
-        # G-single needs the result for paths with one rw edge. It builds on `earliest`, for paths with none.
-        # `earliest` is complete only after the first run, so a second run is needed.
+        # A G-single cycle has exactly one rw edge. The call above computed `earliest`, which covers paths without rw
+        # edges. Extending those paths by one rw edge needs the complete `earliest`, so it takes a second call.
         run_interpreted_or_compiled(
             numba_kernels.find_earliest_reachable_completions, columns, order, base_edges, earliest, earliest_via_rw
         )
@@ -318,12 +317,11 @@ class _ComponentSearch:
     def find_shortest_cycle(self, kind: str) -> Cycle | None:
         """Returns a shortest cycle of this kind, or None if the search finds none.
 
-        A search from every edge would take quadratic time, which is too slow in a large component. And components do
-        get large: one stale read pulls in all transactions between the write that it missed and itself.
+        Searching from every edge would take quadratic time, which is too slow in a large component. Even one stale read
+        can create a large component, with all transactions between the missed write and the read.
 
-        So the search runs in rounds, each from more start edges than the last, beginning with the edges that point
-        furthest back in time. After a round, all cycles through its start edges have been considered, so these edges
-        are removed. The next round starts only from edges that still lie on a cycle.
+        So a large search runs in rounds. Each round finds the shortest cycle through a few edges, and then removes
+        those edges. Edges that are no longer on any cycle are skipped, and each round takes more edges than the last.
         """
         subgraph = self.subgraph
         pattern = _PATTERNS[kind]
@@ -332,9 +330,11 @@ class _ComponentSearch:
         starts = np.flatnonzero(subgraph.kind == pattern.first_edge)
         component, starts = _keep_edges_on_cycles(subgraph, mask, starts)
         round_size = len(starts)
-        # With many start edges, search in rounds, and delete each round's start edges from the graph afterwards.
-        # The search for G2-item (LEADING_RW) must not delete edges, because it looks for two rw edges in a row.
-        # An rw edge that failed as the first of the two may still be needed elsewhere in another cycle.
+        # If the cycle could start at many edges, try them a few at a time, and delete the tried edges from the graph.
+        # Edges that point to a much earlier transaction are tried first.
+        #
+        # The search for G2-item (LEADING_RW) cannot delete edges. It tries each rw edge only as the first of two rw
+        # edges in a row, so a cycle may still need that edge in another place.
         if round_size > _MAX_STARTS_IN_ONE_ROUND and rule.mode != LEADING_RW:
             time_advance = self.invoked[subgraph.target[starts]] - self.invoked[subgraph.source[starts]]
             starts = starts[np.argsort(time_advance, kind="stable")]
@@ -393,10 +393,11 @@ class _ComponentSearch:
     def _build_cycle(self, edges: list[int]) -> Cycle | None:
         """Converts edges of the subgraph to a cycle. Returns None if they visit a transaction twice.
 
-        That can happen because the path search also tracks a state, such as "the last edge was rw", and may visit a
-        transaction once in each state. Nothing is lost by dropping such a path. It consists of two cycles, and one of
-        them is either a shorter cycle of the same kind, which the search finds from another start, or a more severe
-        cycle with fewer rw edges.
+        The path search may visit a transaction twice, for example once by an rw edge and once by another edge. Such a
+        path is really two cycles joined together.
+
+        Dropping the path is safe, because one of the two cycles is reported anyway. Either that cycle is of the same
+        kind and shorter, or it is a more severe kind with fewer rw edges.
         """
         steps = _edges_to_steps(self.graph, [int(self.original_edges[edge]) for edge in edges])
         if len({step.source for step in steps}) < len(steps):
@@ -485,14 +486,16 @@ def classify_cycle(steps: tuple[CycleStep, ...]) -> str:
 
 
 def _find_realtime_cycle(graph: DependencyGraph, kind: str, report: CycleReport, meter: BudgetMeter) -> None:
-    """Searches for a short cycle of the anomaly `kind` that has one real-time edge, and adds it to `report`.
+    """Searches for a short cycle with one real-time edge, and adds it to `report`.
 
-    The search is skipped if `report` already has a more severe real-time cycle that implies this one.
+    `kind` names the kind of cycle, such as G2-item. The search is skipped if `report` already has a worse real-time
+    cycle, such as G-single-realtime in place of G2-item-realtime.
     """
     if any(f"{more_severe}-realtime" in report.counts for more_severe in _IMPLIED_BY.get(kind, ())):
         return
     if kind in {"G-nonadjacent", "G2-item"} and {"G0-realtime", "G1c-realtime"} & report.counts.keys():
-        # The search for this more general kind might only find the G0 or G1c cycle again, so it is skipped.
+        # A G0 or G1c cycle is already reported. A search for G-nonadjacent or G2-item might only find that same cycle
+        # again, so skip it.
         return
     _charge_budget_for_graph_pass(meter, graph)
     all_starts, returned = _find_realtime_starts(graph, kind)
@@ -508,8 +511,9 @@ def _find_realtime_cycle(graph: DependencyGraph, kind: str, report: CycleReport,
     )
     path_steps = _edges_to_steps(graph, path)
     steps = (*path_steps, CycleStep(path_steps[-1].target, path_steps[0].source, REALTIME))
-    # Cycles whose time spans overlap lie in the same strongly connected component, and the report counts components.
-    # So the count is the number of time spans that remain after merging the overlapping ones.
+    # The report counts strongly connected components, not single cycles. Each real-time cycle spans a period of time,
+    # and cycles whose periods overlap belong to the same component. So merge the overlapping periods and count the
+    # result.
     report.add(Cycle(classify_cycle(steps), steps), _count_merged_intervals(returned, invoked))
 
 

@@ -116,14 +116,15 @@ def _find_observed_write(findings: Findings, writer: int, read: int) -> int:
 
 
 def _find_overwriting_write(findings: Findings, step: CycleStep) -> int:
-    """Returns the write that overwrote a version, for a ww or rw dependency.
+    """Returns the write that overwrote a value, to explain a ww or rw dependency.
 
-    The write belongs to the target transaction of the edge. Some edges record only the read. For a register, the write
-    is then the target's last write of that key. For a list, it is the target's first append that the read lacks.
+    The write belongs to the transaction that the edge points to.
     """
     table = findings.table
     if table.kind[step.last_mop] == WRITE and table.txn[step.last_mop] == step.target:
         return step.last_mop
+    # This edge records only a read, so look for the write that the read missed. For a register, take the target
+    # transaction's last write of the key. For a list, take the target's first append that is absent from the read.
     read = step.first_mop
     writes = table.find_mops(step.target, WRITE, int(table.key[read]))
     position = findings.append_position

@@ -24,9 +24,10 @@ MIN_PAIRS_FOR_AUXILIARY_NODES = 256
 
 
 class EdgeList:
-    """Collects edges during inference.
+    """Collects the edges of the dependency graph while they are being inferred.
 
-    Each edge carries the micro-operation that is evidence for it: the later write for ww, and the read for wr and rw.
+    Each edge records the read or write that causes it. For a ww edge that is the later write, and for a wr or rw edge
+    it is the read.
     """
 
     def __init__(self, node_count: int) -> None:
@@ -50,9 +51,12 @@ class EdgeList:
             self._edges.append((source, target, kind, mop))
 
     def add_all_pairs(self, sources: Sequence[tuple[int, int]], targets: Sequence[tuple[int, int]], kind: int) -> None:
-        """Adds a dependency from every source to every target. Each is a pair (transaction, micro-operation).
+        """Adds a dependency from every transaction in `sources` to every transaction in `targets`.
 
-        If there are many pairs, the edges pass through helper nodes, so that the number of edges stays linear.
+        Each entry of the two lists holds a transaction, and the index of its read or write that causes the dependency.
+
+        For long lists, one edge per combination would be too many. The dependencies are then routed through extra
+        nodes.
         """
         # One edge per target transaction is enough, so keep only the first entry of each transaction in `targets`.
         distinct_targets = list(dict(reversed(targets)).items())[::-1]
@@ -69,18 +73,19 @@ class EdgeList:
     def _connect_through_auxiliary_nodes(
         self, sources: Sequence[tuple[int, int]], targets: Sequence[tuple[int, int]], kind: int
     ) -> None:
-        """Connects every source to every other target, through helper nodes that keep the edge count linear.
+        """Connects every source to every target except itself, with only a linear number of edges.
 
-        A single hub node would give a false cycle to a transaction that is both a source and a target. So there are two
-        chains of auxiliary nodes: P(i) reaches the first i targets, and S(i) reaches the targets from index i on. A
-        source that is also target i points to P(i) and S(i + 1), and any other source points to S(0). Auxiliary edges
-        have length zero, so a path through a chain counts as one step.
+        The edges pass through helper nodes, which are not transactions. A path through them counts as one dependency.
+
+        A single hub node would not work: a transaction that is both a source and a target would get a false cycle. So
+        there are two chains of helper nodes. A source reaches the targets listed before it through one chain, and the
+        targets listed after it through the other.
         """
         size = len(targets)
         index_of_target = {target: index for index, (target, _) in enumerate(targets)}
-        # The helper node with the number `prefix + i` has a path to each of `targets[:i]`, for 1 <= i <= size.
+        # The first chain of helper nodes lets one edge reach the first i targets: point it at the node `prefix + i`.
         prefix = self.node_count - 1
-        # The helper node with the number `suffix + i` has a path to each of `targets[i:]`, for 0 <= i < size.
+        # The second chain of helper nodes lets one edge reach all targets from index i on: point it at `suffix + i`.
         suffix = self.node_count + size
         self.node_count += 2 * size
         for index, (target, mop) in enumerate(targets):
@@ -97,7 +102,10 @@ class EdgeList:
                 self._edges.append((source, suffix + index + 1, kind, mop))
 
     def take_columns(self) -> tuple[Ints, Ints, Ints, Ints]:
-        """Returns all edges as the columns (source, target, kind, mop), sorted by source, and empties the list."""
+        """Returns all edges, sorted by source node, and empties the list.
+
+        The result is four arrays: the source, the target, the kind of edge, and the read or write that causes it.
+        """
         rows = np.array(self._edges, np.int32).reshape(-1, 4)
         self._edges.clear()
         self._batches.append((rows[:, 0], rows[:, 1], rows[:, 3], rows[:, 2].astype(np.int8)))
@@ -163,7 +171,10 @@ class CsrGraph:
 
 
 class DependencyGraph(CsrGraph):
-    """The graph of dependencies between transactions. `mop` holds the read or write that causes each edge."""
+    """The graph of dependencies between transactions.
+
+    `mop[e]` is the index of the micro-operation (a single read or write) that causes edge e.
+    """
 
     def __init__(self, table: TransactionTable, edges: EdgeList) -> None:
         source, target, kind, mop = edges.take_columns()

@@ -1,13 +1,17 @@
 """Searches for a serial order of transactions greedily, without backtracking, in roughly linear time.
 
-The search simulates running the transactions one at a time. A transaction can run once its predecessors have run,
-including the writers of the values that it reads. It may overwrite a value only after all readers of that value have
-run. The units that run are the graph nodes of an `OrderConstraints`, which are mostly transactions.
+The search simulates running the transactions one at a time, under two rules:
 
-A node is safe if running it cannot block others: it only reads, or the readers of its versions can run right after it.
-Safe nodes run immediately. When none is left, the earliest risky node runs, unless a reader of its versions still
-waits for another writer of the same key, in which case that writer must go first. This choice is sometimes a guess, so
-getting stuck does not prove that no order exists.
+- A transaction runs only after its predecessors, which include the writers of the values that it reads.
+- A transaction may overwrite a value only after all readers of that value have run.
+
+So running a write blocks all other writes of its key until its readers have run. If those readers may have to wait, the
+code calls the writing transaction *risky*. All other transactions run as soon as they can.
+
+When only risky transactions are left, the search normally picks the earliest one. That is a guess, so getting stuck
+does not prove that no order exists.
+
+Strictly, the search orders the graph nodes of an `OrderConstraints`. Most of these are transactions.
 """
 
 from __future__ import annotations
@@ -52,8 +56,9 @@ class GreedyScheduler:
         self._current_writer = [-1] * len(constraints.writers)
         self._pending_readers = [0] * len(constraints.writers)
         self._blocked_writers: list[list[int]] = [[] for _ in constraints.writers]
-        # Two heaps of the transactions to try next, as (estimated time, node). Entries may be outdated.
-        # A transaction is risky if its readers might be unable to run right after it, so it runs only if no other can.
+        # Both heaps hold transactions to try next, as (estimated time, graph node). Entries may be outdated.
+        # `_risky_heap` has the transactions whose writes might block other transactions. It is used only when
+        # `_ready_heap` is empty.
         self._ready_heap: list[tuple[int, int]] = []
         self._risky_heap: list[tuple[int, int]] = []
 
@@ -102,11 +107,12 @@ class GreedyScheduler:
         return False
 
     def _find_delayed_readers(self, node: int) -> list[tuple[int, int]]:
-        """Returns the transactions that read a write of `node`, but may be unable to run right after it.
+        """Finds the readers of a transaction's writes that might not be able to follow it directly in the serial order.
 
-        Such a reader makes `node` a risky choice, because the key cannot be overwritten until the reader has run. A
-        reader may be held up if it also waits for another transaction, or if it writes something itself. The result is
-        a list of (key, reader) pairs.
+        `node` is the writing transaction. A reader might be delayed if it also waits for another transaction, or if it
+        writes something itself. Until that reader has run, nothing may overwrite the key.
+
+        Returns a list of (key, reader) pairs.
         """
         return [
             (key, reader)
@@ -154,8 +160,9 @@ class GreedyScheduler:
         self._has_run[node] = True
         for key in self._keys_read[node]:
             self._pending_readers[key] -= 1
-            # A writer of this key is blocked until all other readers of the current value have run.
-            # Retry the blocked writers as soon as one reader is left, because that reader may be one of these writers.
+            # A transaction may overwrite this key only after all other readers of its current value have run. Retry the
+            # waiting writers when at most one reader remains, because that last reader may itself be one of the
+            # writers.
             if self._pending_readers[key] <= 1:
                 self._mark_ready(self._blocked_writers[key])
                 self._blocked_writers[key] = []
@@ -167,8 +174,8 @@ class GreedyScheduler:
             if not self._pending_predecessors[successor]:
                 heappush(self._ready_heap, (self._time_hints[successor], successor))
             elif self._pending_predecessors[successor] == 1:
-                # `successor` now waits for only one more transaction, so it may be able to run right after that one.
-                # If that one was put off as risky because `successor` reads its write, it is worth trying again.
+                # `successor` now waits for only one more transaction, T. T may have been postponed because `successor`
+                # reads its write and could not run right after it. That may be possible now, so try T again.
                 self._mark_ready([other for other in self._predecessors[successor] if self._is_risky[other]])
 
     def _mark_ready(self, nodes: list[int]) -> None:

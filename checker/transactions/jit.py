@@ -40,9 +40,9 @@ def compile_kernels_if_total_input_is_large(total_element_count: int) -> context
 
 
 def run_interpreted_or_compiled(kernel: Callable[..., int], *arguments: Any) -> int:
-    """Calls a kernel and returns its result.
+    """Calls a function from `numba_kernels.py` and returns its result. It is compiled only if the input is large.
 
-    Each argument is a number, an array, or a named tuple of those. The kernel may modify the arrays in place.
+    Each argument is a number, an array, or a named tuple of those. The function may modify the arrays in place.
     """
     if sum(map(len, _find_arrays_in_arguments(arguments))) >= _THRESHOLD_STACK[-1]:
         # Import numba only for a large input: checking a typical short history takes less time than this import.

@@ -1,9 +1,11 @@
-"""Infers version orders, dependencies and non-cycle anomalies from a history of list appends and whole-list reads.
+"""Analyzes a list-append history: infers the dependencies between transactions, and finds invalid reads.
+
+Each value is appended to a key at most once. So a read of [1, 2] shows exactly which appends took effect, and in what
+order. The longest read of a key gives the order of its elements, and every other read must be a prefix of it. Appends
+that were never read come after all those elements.
 
 See Kingsbury & Alvaro, "Elle: Inferring Isolation Anomalies from Experimental Observations" (VLDB 2020), sections 4 and
-5. Each value is appended to a key at most once, so a list identifies the appends that produced it, and a read reveals
-their order. The longest read of a key gives the observed part of its version order, and every other read must be a
-prefix of it. Appends that were never read come after that part.
+5.
 """
 
 from __future__ import annotations
@@ -28,14 +30,8 @@ _MOPS_PER_BUDGET_STEP = 64
 class ListVersions:
     """Holds the order in which elements were appended to each key. The longest read of a key shows that order.
 
-    The longest reads of all keys are concatenated into shared arrays. An index into these arrays is called a position.
-    Key k has the positions `range(first[k], first[k + 1])`.
-
-    - Indexed by position: `key`, `value` and `writer`. `writer` is the index of the element's append, or -1.
-    - Indexed by micro-operation: `position` is where an append's element lies, or -1. `mismatch` is the first offset
-      at which a read differs from the longest read of its key, or -1.
-    - Indexed by key: `longest_read` and `is_consistent`. A key is consistent if all its reads are prefixes of the
-      longest one, and each element of that read occurs once and was really appended.
+    The longest reads of all keys are concatenated into one array, `value`. An index into that array is called a
+    position. The elements of key k have the positions `range(first[k], first[k + 1])`.
     """
 
     def __init__(self, table: TransactionTable) -> None:
@@ -60,12 +56,17 @@ class ListVersions:
         self.duplicate_appends = np.full(2, -1, np.int64)
         columns = table.kind, table.key, table.value, table.txn, table.status
         run_interpreted_or_compiled(numba_kernels.build_write_hash_table, *columns, self._slots, self.duplicate_appends)
+        # For each element in `value`, the index of the append that wrote it, or -1 if there is none.
         self.writer = self.look_up_appends(self.key, self.value)
+        # For each append, the index of its element in `value`, or -1 if it is not there. The entry of a read is -1.
         self.position = np.full(len(table.kind), -1, np.int32)
         has_writer = self.writer >= 0
         self.position[self.writer[has_writer]] = np.flatnonzero(has_writer)
 
+        # For each read, the first offset at which it differs from the longest read of its key, or -1.
         self.mismatch = np.full(len(table.kind), -1, np.int32)
+        # For each key, whether its reads show one valid order. All reads must be prefixes of the longest read. Every
+        # element of the longest read must occur only once, and must really have been appended.
         self.is_consistent = np.ones(key_count, bool)
         self._mark_inconsistent_keys()
 
@@ -74,12 +75,12 @@ class ListVersions:
         columns = table.kind, table.key, table.start, table.length, table.elements
         run_interpreted_or_compiled(numba_kernels.find_prefix_mismatches, *columns, self.longest_read, self.mismatch)
         self.is_consistent[table.key[self.mismatch >= 0]] = False
-        # A key is inconsistent if its longest read contains an element twice.
-        # `position` remembers only one place per append, so the element's other place does not match it.
+        # Mark the keys whose longest read contains an element twice. `position` stores only one index for each element,
+        # so a duplicate is an element that is found at an index other than its stored one.
         positions = np.flatnonzero(self.writer >= 0)
         duplicates = positions[self.position[self.writer[positions]] != positions]
         self.is_consistent[self.key[duplicates]] = False
-        # A key is also inconsistent if a read contains an element that was never appended.
+        # Mark the keys whose longest read contains an element that was never appended.
         self.is_consistent[self.key[self.writer < 0]] = False
 
     def look_up_appends(self, keys: Ints, values: Ints) -> Ints:
@@ -92,13 +93,13 @@ class ListVersions:
         return appends
 
     def consistent_reads(self) -> Ints:
-        """Returns the reads of the keys whose reads all agree on one valid order of the elements."""
+        """Returns the indices of all reads, except for reads of keys whose order of elements is contradictory."""
         return np.flatnonzero((self.table.kind == READ) & self.is_consistent[self.table.key])
 
     def end_positions(self, reads: Ints) -> Ints:
         """Returns, for each read, the index in `self.value` just after the last element that the read returned.
 
-        The keys of these reads must be consistent (`is_consistent`).
+        This works only for reads that are a prefix of the longest read of their key.
         """
         return self.first[self.table.key[reads]] + self.table.length[reads]
 
@@ -169,9 +170,10 @@ def _report_internal_anomalies(findings: Findings, is_inconsistent: Ints) -> Non
 
 
 def _report_program_order_violations(findings: Findings, is_premature: Ints) -> None:
-    """Reports two anomalies that lie within a single transaction.
+    """Reports transactions whose own operations took effect out of order.
 
-    Its appends took effect in the wrong order (G0), or it read an element before it appended that element.
+    There are two cases. The transaction's appends appear in the wrong order in the list (G0). Or the transaction read
+    an element before it appended that element.
     """
     table = findings.table
     appends = np.flatnonzero((is_premature == 1) & (table.kind == WRITE) & (table.status[table.txn] != ABORTED))
@@ -198,9 +200,9 @@ def _report_lost_updates(findings: Findings, versions: ListVersions, prior_read:
     table = findings.table
     is_update = (prior_read >= 0) & (table.status[table.txn] == COMMITTED) & versions.is_consistent[table.key]
     updates = np.flatnonzero(is_update)
-    # Number the versions of all lists, so that two updates get the same number exactly if they read the same version.
-    # A version is identified by its key and its length, and `first[key] + length` is almost unique.
-    # But a list of n elements has n + 1 versions, counting the empty one, so each key is shifted by one more.
+    # Give every version of every list its own number, so that reads of the same version are easy to match. A list of n
+    # elements has n + 1 versions, with the lengths 0 to n. `first` reserves only n numbers for each key, so adding the
+    # key's index provides the one extra number.
     version_read = versions.first[table.key] + table.key + table.length[prior_read]
     updates = updates[np.argsort(version_read[updates], kind="stable")]
     sorted_versions = version_read[updates]
@@ -212,10 +214,10 @@ def _report_lost_updates(findings: Findings, versions: ListVersions, prior_read:
 def _lost_update_examples(
     table: TransactionTable, updates: Ints, conflicts: Ints, prior_read: Ints
 ) -> Iterator[AnomalyExample]:
-    """Yields an example of a lost update for each version of a list that several transactions read and appended to.
+    """Yields an example of each lost update: two transactions read the same list, and both appended to it.
 
-    `updates` holds the appends, sorted by the version that their transaction had read. `conflicts` holds each index i
-    at which `updates[i]` and `updates[i + 1]` follow a read of the same version.
+    `updates` holds the appends, sorted so that transactions which read the same list are neighbors. `conflicts` holds
+    each index i for which `updates[i]` and `updates[i + 1]` are such a pair.
     """
     previous = -2
     for index in conflicts:
@@ -281,8 +283,9 @@ def _incompatible_order_example(versions: ListVersions, read: int) -> AnomalyExa
 
 
 def _report_aborted_appends(findings: Findings, versions: ListVersions) -> None:
-    """Reports two anomalies: a read saw an aborted append (G1a), or a committed append followed one (dirty update).
+    """Reports the anomalies in which an aborted transaction's element shows up in a list.
 
+    A read that returns the element is an aborted read (G1a). A committed append after the element is a dirty update.
     Keys are skipped if their reads disagree on the order of the elements, or contain invalid elements.
     """
     table = findings.table
@@ -354,9 +357,10 @@ def _intermediate_read_example(table: TransactionTable, read: int, append: int) 
 
 
 def _next_committed_positions(findings: Findings, versions: ListVersions) -> Ints:
-    """Returns, for each index i into `versions.value`, the first index from i on whose element was committed.
+    """For each element in `versions.value`, finds the nearest committed element at or after it.
 
-    The entry is `NEVER` if there is none. It may point into a later key's elements, so callers must check for that.
+    The result holds indices, or `NEVER` where there is none. `versions.value` holds the lists of all keys back to back.
+    So the element found may belong to another key, and callers must check for that.
     """
     is_committed = (versions.writer >= 0) & findings.committed[findings.table.txn[versions.writer]]
     positions = np.where(is_committed, np.arange(len(is_committed)), NEVER)
@@ -384,7 +388,7 @@ def _add_observed_edges(findings: Findings, versions: ListVersions) -> None:
     later = versions.writer[positions[1:][is_same_key]]
     edges.extend(table.txn[earlier], table.txn[later], numba_kernels.WW, later)
 
-    # A wr edge leads from the append of a read's last element to that read.
+    # Add the wr edges. A read depends on the transaction that appended the last element in the read's result.
     reads = versions.consistent_reads()
     read_ends = versions.end_positions(reads)
     last_appends: Ints = np.full(len(reads), -1, np.int64)
@@ -392,8 +396,8 @@ def _add_observed_edges(findings: Findings, versions: ListVersions) -> None:
         last_appends = np.where(table.length[reads] > 0, versions.writer[np.maximum(read_ends - 1, 0)], -1)
     _add_read_dependencies(findings, reads, last_appends)
 
-    # An rw edge leads from a read to the first committed append that the read did not see.
-    # If the read ends with its own transaction's append, the ww edge from that append has the same target. Skip it.
+    # Add the rw edges, each from a read to the first committed append that the read did not see. No edge is needed if
+    # the reader itself appended the last element that it saw. A ww edge already connects those two transactions.
     overwrites = next_committed[read_ends]
     reads_own_append = (last_appends >= 0) & (table.txn[last_appends] == table.txn[reads])
     has_rw_edge = (overwrites < versions.first[table.key[reads] + 1]) & ~reads_own_append
@@ -422,11 +426,11 @@ def _add_edges_of_inconsistent_keys(findings: Findings, versions: ListVersions, 
 def _add_unread_append_edges(findings: Findings, versions: ListVersions) -> None:
     """Adds the dependency edges for the appends whose elements no read returned.
 
-    Such an append took effect after the last element that was read, so it gets a ww edge from that element's writer.
-    The longest reads of the key missed it, so it gets an rw edge from each of them.
+    For example, the longest read of a key is [1, 2], and 3 and 4 were appended but never read. Both come after 2, so
+    each gets a ww edge from the writer of 2. Each also gets an rw edge from every read of [1, 2].
 
-    By definition, a read has an rw edge only to the first append that it missed. It is unknown which one came first, so
-    all of them get the edge. This creates no false cycle, because the read really does precede them all.
+    Strictly, a read has an rw edge only to the first append that it missed, but nobody knows whether 3 or 4 was first.
+    Adding both edges creates no false cycle, because the read really does precede both appends.
     """
     table = findings.table
     appends = np.flatnonzero(_is_unread_append(findings, versions) & versions.is_consistent[table.key])
@@ -458,11 +462,13 @@ def _group_by_key(table: TransactionTable, mops: Ints) -> dict[int, list[tuple[i
 
 
 def _add_assumed_edges(findings: Findings, versions: ListVersions, assumed_order: VersionOrder) -> list[WriteOrder]:
-    """Adds ww edges between appends that no read saw, where an assumption about the store reveals their order.
+    """Orders the appends that were never read, by adding ww edges that follow from assumptions about the store.
 
     For example, if each key is assumed to be linearizable, appends take effect in real-time order. `assumed_order`
-    holds the resulting order. If it contradicts the reads of a key, that is reported as the anomaly "cyclic-versions",
-    and the key gets no such edges. Returns the pairs of appends that were ordered.
+    holds the resulting order. Returns the pairs of appends that were ordered.
+
+    If the assumed order contradicts the reads of a key, the key gets no edges. The contradiction is reported as the
+    anomaly "cyclic-versions".
     """
     table = findings.table
     unread_appends: dict[tuple[int, int], int] = {}
@@ -489,7 +495,10 @@ def _add_assumed_edges(findings: Findings, versions: ListVersions, assumed_order
 def _merge_with_observed_order(
     versions: ListVersions, assumed_order: VersionOrder, unread_appends: dict[tuple[int, int], int]
 ) -> VersionOrder:
-    """Returns a copy of the assumed order that also contains the observed order of the same keys."""
+    """Combines two orders of each list's elements: `assumed_order`, and the order that the reads show.
+
+    The result is a new object, and covers only the keys in `assumed_order`.
+    """
     merged: VersionOrder = {}
     for key, successors in assumed_order.items():
         merged[key] = {value: set(later_values) for value, later_values in successors.items()}
@@ -522,9 +531,9 @@ def _has_unordered_appends(findings: Findings, versions: ListVersions) -> bool:
 def _build_order_facts(
     findings: Findings, versions: ListVersions, is_final: Ints, assumed_orders: list[WriteOrder]
 ) -> OrderFacts:
-    """Collects what the history proves about reads and writes, as input for the search for a valid version order.
+    """Collects what the history proves about reads and writes, as input for the search for a valid order of writes.
 
-    Only the order among the appends that no read saw is left open.
+    The reads already fix the order of most appends. The search only has to order the appends that were never read.
     """
     table = findings.table
     writes = set()

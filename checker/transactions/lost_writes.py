@@ -1,8 +1,10 @@
 """Finds acknowledged writes that were lost, by checking each key as a separate register or list.
 
-A real-time cycle only shows that one read was stale. If no later read contains the write either, the write was lost,
-which is worse and is a failure of durability rather than of isolation. Creating single-key operations is slow, so a
-vectorized filter first selects the few keys that may have lost a write.
+The cycle search can only show that one read missed a write, which is a failure of isolation. If all later reads miss
+the write too, it was lost. That is a failure of durability, and is worse.
+
+Splitting transactions into separate operations for each key is slow. So a fast NumPy filter first selects the few keys
+that may have lost a write.
 """
 
 from __future__ import annotations
@@ -58,10 +60,10 @@ def find_lost_writes(findings: Findings, meter: BudgetMeter) -> Anomaly | None:
 
 
 def _find_missing_write(operations: list[Op], read: Op, *, of_lists: bool) -> Op | None:
-    """Returns a lost write: one that was acknowledged before `read` began, and that no read from then on saw.
+    """Returns a write that was acknowledged before `read` began, but that `read` and all later reads missed.
 
-    Returns None if there is none. If there are several, this picks the first append of a list, or the last write of a
-    register.
+    Returns None if there is none. If several writes qualify, this returns the earliest one for a list, and the latest
+    one for a register.
     """
     writes = [op for op in operations if op.f != "read" and op.type == OK and (op.returned or 0) < read.invoked]
     results = [op.result for op in operations if op.f == "read" and op.invoked >= read.invoked]
@@ -73,16 +75,19 @@ def _find_missing_write(operations: list[Op], read: Op, *, of_lists: bool) -> Op
 def _find_external_reads_and_writes(table: TransactionTable, *, of_lists: bool) -> tuple[Ints, Ints]:
     """Returns the indices of the reads and of the writes that matter outside their own transaction.
 
-    A write matters if others can see it. That holds for every append to a list, but only for a transaction's last write
-    of a register. A read matters if its transaction committed, and it comes before that transaction's first such write
-    of the key.
+    A write matters if other transactions can see it. They can see every append to a list, but only a transaction's last
+    write of a register.
+
+    A read matters if its transaction committed. It is left out if the transaction had already made one of these visible
+    writes to the same key.
     """
     txn_key_pairs = table.txn.astype(np.int64) << 32 | table.key
     writes = np.flatnonzero(table.kind == WRITE)
     if not of_lists:
         writes = _last_per_group(txn_key_pairs, writes)
     reads = np.flatnonzero((table.kind != WRITE) & (table.status[table.txn] == COMMITTED))
-    # For each read, find its transaction's first write of that key. "Not found" is index -1, which selects NEVER.
+    # For each read, find its transaction's first write of the same key. If there is none, the lookup gives -1. That
+    # selects the extra last entry, NEVER, which is larger than the index of any read.
     first_write_in_txn = np.append(writes, NEVER)[_find_first_occurrences(txn_key_pairs[writes], txn_key_pairs[reads])]
     return reads[first_write_in_txn > reads], writes
 
@@ -103,10 +108,10 @@ def _last_per_group(group: Ints, mops: Ints) -> Ints:
 
 
 def _find_lists_with_possible_loss(table: TransactionTable, reads: Ints, appends: Ints) -> Ints:
-    """Returns the list keys that may have lost an append. This is a cheap filter before the exact check.
+    """Returns the keys whose list may have lost an append. This is a cheap filter before the exact check.
 
-    A key qualifies if an append was acknowledged before the key's last two reads began, and both reads lack it.
-    `find_worst_violation` reports no lost write with less evidence.
+    A key qualifies if its last two reads both lack an append that was acknowledged before they began. One such read is
+    not enough, because the exact check (`find_worst_violation`) needs two to call a write lost.
     """
     for _ in range(2):
         last_reads = _last_per_group(table.key, reads)
@@ -126,10 +131,10 @@ def _find_lists_with_possible_loss(table: TransactionTable, reads: Ints, appends
 
 
 def _find_registers_with_possible_loss(table: TransactionTable, reads: Ints, writes: Ints) -> Ints:
-    """Returns the register keys that may have lost a write. This is a cheap filter before the exact check.
+    """Returns the keys whose register may have lost a write. This is a cheap filter before the exact check.
 
-    The exact check (`find_worst_violation`) calls a write lost only if at least two later reads missed it. So a key
-    qualifies only if it was read at least twice after all its writes had returned.
+    A key qualifies if it was read at least twice after its last write was acknowledged. One read is not enough, because
+    the exact check (`find_worst_violation`) needs two reads to call a write lost.
     """
     last_return = np.full(len(table.keys), -1, np.int64)
     np.maximum.at(last_return, table.key[writes], table.returned[table.txn[writes]])

@@ -21,21 +21,25 @@ WW = 1
 WR = 2
 RW = 4
 PROCESS = 8
-# A dependency between many transactions is stored as a path through helper nodes, to save edges.
-# The first edge of such a path has the kind of the dependency, and its other edges have the kind AUXILIARY.
+# Connecting many transactions to many others would take too many edges. So such dependencies pass through helper nodes
+# that are not transactions. The edges that leave a helper node have the kind AUXILIARY.
 AUXILIARY = 16
 REALTIME = 32
 
-# Anomalies differ in how many rw (anti-dependency) edges their cycle has, so the path search has four modes. While the
-# search extends a path, it remembers one bit about the rw edges on that path. This bit is called the path's flag or
-# state, and its meaning depends on the mode.
+# Anomalies differ in how many rw (anti-dependency) edges their cycle may have. The constants below are the modes of the
+# path search, and each mode puts a different limit on rw edges. To enforce the limit, the search stores one bit with
+# each path, called `state`.
 BASE_ONLY = 0  # A path may use only the edge types in the bit mask `PathRule.base_edges`, such as ww and wr.
-SINGLE_RW = 1  # A path may also use one rw edge, but no second one. The flag is set once the path has used it.
-# A path may also use rw edges, but not two in a row. The flag is set if its last edge was an rw edge.
+# In this search mode, a path may contain at most one rw edge. The path's `state` bit becomes 1 at that edge.
+SINGLE_RW = 1
+# In this search mode, a path may not contain two rw edges in a row. The path's `state` bit is 1 while its latest edge
+# is an rw edge.
 NONADJACENT_RW = 2
-# A path must start with an rw edge, and may then use any number of rw edges and base edges. The flag is set once the
-# path has taken its first edge. This finds G2-item cycles with two rw edges in a row: the caller picks one rw edge, and
-# searches for a path from that edge's target back to its source.
+# In this search mode, a path must start with an rw edge, and may contain more of them. The path's `state` bit becomes 1
+# at the first edge.
+#
+# This mode finds G2-item cycles, which have two rw edges in a row. The caller picks an rw edge from A to B, and
+# searches for a path from B back to A.
 LEADING_RW = 3
 
 # These constants are indices into `SearchBuffers.counters`.
@@ -63,25 +67,29 @@ class MopColumns(NamedTuple):
 
 
 class InternalCheckColumns(NamedTuple):
-    """The output of `check_internal_consistency`, with one entry per micro-operation.
+    """The output of `check_internal_consistency`, with one entry per micro-operation."""
 
-    - `is_inconsistent`: 1 for a read that disagrees with an earlier read or append of the same transaction.
-    - `is_premature`: 1 for a read that contains an element which its transaction appends later, and for an append that
-      comes before an earlier append of its transaction in the version order.
-    - `is_final`: 0 for an append that is followed by another append to the same key in the same transaction.
-    - `prior_read`: for a transaction's first append to a key, its last read of that key before the append; else -1.
-    """
-
+    # 1 for a read that disagrees with an earlier read or append of the same transaction.
     is_inconsistent: Column
+    # 1 if the operation is out of order within its transaction. For a read, this means that it returned an element
+    # which the transaction appends only later. For an append, it means that the element is in the list ahead of one
+    # which the transaction appended earlier.
     is_premature: Column
+    # 0 for an append if the same transaction appends to the same key again later.
     is_final: Column
+    # If a transaction reads a key and then appends to it, the entry of its first append holds the index of the latest
+    # read before that append. All other entries are -1.
     prior_read: Column
 
 
 class GraphColumns(NamedTuple):
-    """A graph in compressed sparse row form, with the component and the completion index of each node.
+    """The dependency graph in compressed sparse row form, as arrays that compiled code can read.
 
-    For `find_shortest_path`, `returned` has entries only for the transactions, and none for the auxiliary nodes.
+    `component` holds each node's strongly connected component. `returned` holds the event index at which each
+    transaction completed.
+
+    The graph also has helper nodes that are not transactions. For `find_shortest_path`, `returned` must have no entries
+    for them, because its length is taken as the number of transactions.
     """
 
     first_edge: Column
@@ -92,22 +100,24 @@ class GraphColumns(NamedTuple):
 
 
 class PathRule(NamedTuple):
-    """Restricts which edges a path search may follow, so that it finds only one kind of anomaly.
+    """Restricts which edges a path search may follow, so that it finds only one kind of anomaly."""
 
-    `base_edges` is a bit mask of the kinds of edges that may always be taken, and `mode` limits the rw edges. To
-    enforce that limit, each path carries a flag (its state), which starts as `initial_state`. For SINGLE_RW, for
-    example, the flag is 1 once the path has used its rw edge. `accepting_states` says with which flag a path may end:
-    0b01 for 0, 0b10 for 1, and 0b11 for either.
-    """
-
+    # Limits the rw (anti-dependency) edges on a path. For example, SINGLE_RW allows at most one.
     mode: int
+    # A bit mask of the edge types, such as ww and wr, that a path may use any number of times.
     base_edges: int
+    # The search tracks rw edges with one bit per path, such as "has used an rw edge". This is the bit's first value.
     initial_state: int
+    # Says which value the path's rw-tracking bit must have at the end: 0b01 for 0, 0b10 for 1, and 0b11 for either.
     accepting_states: int
 
 
 class SearchBuffers(NamedTuple):
-    """The working memory of `find_shortest_path`. All columns but `counters` have one entry per (node, state)."""
+    """The working memory of `find_shortest_path`.
+
+    Every array except `counters` has two entries per graph node. The search may visit a node twice, because it tells
+    paths apart by one bit, such as whether they have used an rw edge.
+    """
 
     visited: Column
     parent: Column
@@ -190,9 +200,10 @@ def look_up_writes(
 
 
 def check_internal_consistency(mops: MopColumns, position: Column, output: InternalCheckColumns) -> int:
-    """Checks that each list-append transaction agrees with itself, for example that it reads its own appends.
+    """Checks each list-append transaction against its own operations. For example, it must read its own appends.
 
-    The findings go to `output`. `position` holds the index of each appended element in its list, or -1 if unknown.
+    The input `position` gives, for each append, the index of its element in the list, or -1 if that is unknown. The
+    results are written to `output`.
     """
     for mop in range(len(mops.txn)):
         output.is_inconsistent[mop] = 0
@@ -219,7 +230,8 @@ def check_internal_consistency(mops: MopColumns, position: Column, output: Inter
                         is_consistent = offset >= 0 and mops.elements[start + offset] == mops.value[earlier]
                 else:
                     if last_read < 0 and kind == READ and is_consistent:
-                        # A transaction's repeated read must equal its previous one, plus its own appends.
+                        # If a transaction reads a list twice, the second read must return the first result, followed by
+                        # whatever the transaction appended in between.
                         is_consistent = mops.length[mop] == mops.length[earlier] + append_count
                         offset = 0
                         while is_consistent and offset < mops.length[earlier]:
@@ -293,14 +305,13 @@ def find_strongly_connected_components(
 def find_earliest_reachable_completions(
     graph: GraphColumns, order: Column, base_edges: int, earliest: Column, earliest_via_rw: Column
 ) -> int:
-    """For each transaction, finds the earliest completion among all transactions that it has a dependency path to.
+    """For each transaction T, finds the earliest completion among the transactions that can be reached from T.
 
     The result is stored in `earliest`. Paths use only the edge types in the bit mask `base_edges`. Those edges must
     form no cycle, and `order` must list the nodes in reverse topological order.
 
-    `earliest_via_rw` receives the same result for paths that also have exactly one rw edge. It is correct only if
-    `earliest` was already filled, because an rw edge may point forward in `order`. Callers that need it call this
-    function twice.
+    `earliest_via_rw` gets the same result for paths that also have exactly one rw edge. This second result is correct
+    only after two calls. An rw edge may lead to a node whose entry in `earliest` the first call has not computed yet.
     """
     for node in order:
         best = NEVER
@@ -321,7 +332,8 @@ def find_earliest_reachable_completions(
 def track_rw_edges_on_path(kind: int, state: int, mode: int, base_edges: int) -> int:
     """Checks whether a path may continue with an edge of type `kind`, under the limit that `mode` puts on rw edges.
 
-    `state` is the path's flag (0 or 1) for its use of rw edges. Returns the new flag, or -1 if the edge is forbidden.
+    `state` is one bit that describes the path so far. In the mode SINGLE_RW, for example, it is 1 if the path has
+    already used an rw edge. Returns the new value of that bit, or -1 if the edge is forbidden.
     """
     if kind == AUXILIARY:
         return state
@@ -336,11 +348,13 @@ def track_rw_edges_on_path(kind: int, state: int, mode: int, base_edges: int) ->
     return state
 
 
-# In `find_shortest_path`, there is one breadth-first search for each i.
-# It starts at `starts[i]` and stays within that node's strongly connected component. It ends at `goals[i]`, or at any
-# transaction that returned before the event index `limits[i]`. It is abandoned once it cannot beat the shortest path.
-# The edges of the shortest path are stored in `buffers.path`, last edge first. A queue entry is `2 * node + state`,
-# where `state` is the path's flag for rw edges (see `PathRule`).
+# `find_shortest_path` runs a breadth-first search from each node in `starts`, and keeps the shortest path found.
+#
+# The search from `starts[i]` succeeds when it reaches `goals[i]`, or a transaction that returned before the event index
+# `limits[i]`. It stays within one strongly connected component. It stops early once it can no longer beat the best path
+# so far.
+#
+# The edges of the best path are stored in `buffers.path`, last edge first.
 def find_shortest_path(
     starts: Column, goals: Column, limits: Column, graph: GraphColumns, rule: PathRule, buffers: SearchBuffers
 ) -> int:
@@ -354,6 +368,7 @@ def find_shortest_path(
             break
         counters[VISIT_STAMP] += 1
         stamp = counters[VISIT_STAMP]
+        # A queue entry is `2 * node + state`, where `state` is the bit that tracks the rw edges on the path.
         queue[0] = starts[start] * 2 + rule.initial_state
         visited[queue[0]] = stamp
         parent[queue[0]] = -1
@@ -378,12 +393,12 @@ def find_shortest_path(
                     parent[successor] = entry
                     parent_edge[successor] = edge
                     is_end = target < txn_count and (target == goals[start] or graph.returned[target] < limits[start])
-                    # The path may end with the flag `state` if bit number `state` of `accepting_states` is set.
+                    # Accept the path only if its rw edges satisfy `rule`, which may demand exactly one, for example.
                     if is_end and rule.accepting_states >> state & 1:
                         end = successor
                         break
-                    # A path's length counts dependencies, and an edge out of a helper node only continues one.
-                    # So its target joins the current level of the search instead of the next.
+                    # A path through helper nodes counts as a single dependency. So an edge that leaves a helper node
+                    # adds no length, and its target joins the current level of the breadth-first search.
                     if node >= txn_count:
                         queue[queue_size] = successor
                         queue_size += 1

@@ -1,9 +1,16 @@
-"""Infers dependencies, partial version orders and non-cycle anomalies from a history of register reads and writes.
+"""Analyzes transactions that read and write registers: infers their dependencies, and finds invalid reads.
 
-See Kingsbury & Alvaro (VLDB 2020), section 4.3. Each value is written to a key at most once, so a read identifies its
-writer. The version order is only partly known: the initial value comes first, and a transaction's write comes after the
-version of that key that the transaction last read or wrote. `version_order.py` adds the order that follows from the
-user's assumptions. The rest stays open, for `version_order_search.py`.
+Each value is written to a key at most once, so a read shows which write it saw. But the order of a key's writes is only
+partly known:
+
+- The initial value comes first.
+- If a transaction reads or writes a value and then writes another, the second value comes after the first.
+- `version_order.py` derives more of the order from the store's revision numbers, or if each key is assumed to be
+  linearizable.
+
+`version_order_search.py` tries to find a valid order for the remaining writes.
+
+See Kingsbury & Alvaro (VLDB 2020), section 4.3.
 """
 
 from __future__ import annotations
@@ -89,8 +96,11 @@ def _check_internal_consistency(
 ) -> tuple[VersionOrder, dict[Version, list[int]]]:
     """Reports each read that contradicts an earlier read or write of its own transaction (Elle's "internal" anomaly).
 
-    Returns two things that the same pass reveals. The first is the order of the values that each transaction read and
-    wrote. The second maps a version to the writes of the transactions that read it and then overwrote it.
+    The same pass collects two results for later use, and returns them:
+
+    - The order of values that single transactions reveal. If one reads 1 and then writes 2, then 1 precedes 2.
+    - For each (key, value), the writes made by transactions that had read that value. Two such writes are a lost
+      update.
     """
     table = findings.table
     committed = findings.committed.tolist()
@@ -127,8 +137,12 @@ def _check_internal_consistency(
 def _report_anomalous_reads(findings: Findings, mops: _RegisterMops) -> None:
     """Reports the reads that returned a value which they should never have seen.
 
-    The value was never written, or was aborted (G1a), or was not its writer's final value (G1b). Or the reader's own
-    transaction wrote it only later.
+    There are four cases:
+
+    - Nobody wrote the value.
+    - The writer aborted (G1a).
+    - The writer overwrote the value before it committed (G1b).
+    - The reader's own transaction wrote the value only later.
     """
     status = findings.table.status
     for read in mops.reads:
@@ -160,9 +174,9 @@ def _add_dependency_edges(
 ) -> None:
     """Adds a wr edge for each read, and the ww and rw edges that follow from the known order of the writes.
 
-    If T2 reads a value of T1 and then overwrites it, only a wr edge is added, and no ww edge. For most consistency
-    models a ww edge would add nothing, since the wr edge already puts T1 first. For a model that allows cycles of wr
-    edges it would be wrong, since there the read does not prove that the write of T1 came first.
+    If T2 reads a value from T1 and then overwrites it, this adds only a wr edge, and no ww edge. Usually the ww edge
+    would be redundant, because the wr edge already puts T1 first. Under a weak model such as read uncommitted, the ww
+    edge could even be wrong. There, a read does not prove that T1's write is ordered before T2's.
     """
     edges = findings.edges
     txn = mops.txn
@@ -200,8 +214,9 @@ def _add_dependency_edges(
                 if order is assumed_order:
                     edges.add_all_pairs(find_writers(key, [earlier_value]), later_writers, numba_kernels.WW)
                 edges.add_all_pairs(readers.get((key, earlier_value), ()), later_writers, numba_kernels.RW)
-        # A read of the initial value missed every write of the key, so it precedes them all.
-        # Its rw edges go only to the writes with no known predecessor, because the other writes follow those.
+        # A transaction that read the key's initial value must come before every writer of the key. It is enough to add
+        # rw edges to the writers that could have been first. The other writers are already known to follow one of
+        # those.
         first_writers = [
             (txn[write], write) for value, write in write_by_value.items() if value not in values_with_predecessor
         ]

@@ -1,7 +1,7 @@
 """Flattens the transactions of a history into numpy columns, in a single pass.
 
-Walking a million transactions as Python lists is affordable once, but not once per question. Dependency inference and
-cycle search therefore work on these columns. This module validates the input but looks for no anomalies.
+Looping over a million transactions in Python is slow, so it is done only once, here. Dependency inference and cycle
+search then work on the columns. This module validates the input but looks for no anomalies.
 
 The whole package uses two of Elle's abbreviations. A `txn` is a transaction, identified by its index in the history. A
 `mop` is a micro-operation (one read, write or append within a transaction), identified by its index in the table.
@@ -93,9 +93,10 @@ class TransactionTable:
         return [mop for mop in mops if self.kind[mop] == kind and self.key[mop] == key]
 
     def versions(self) -> Ints:
-        """Returns, for each micro-operation, the value that identifies the version that it wrote or read.
+        """Returns the value that each micro-operation wrote or read.
 
-        The version of a list is identified by its last element, or by `NIL` if the list is empty.
+        For a read of a list, this is the list's last element, or `NIL` if the list is empty. That element is enough to
+        identify the version of the list.
         """
         if not len(self.length):
             return self.value
@@ -386,7 +387,8 @@ def _store_revisions(
         if len(table.length) and isinstance(value, list | tuple):
             value = value[-1] if value else None
         key_code = key_codes.get(freeze(key))
-        # A key is missing from the table if only uncommitted transactions read it. Its revision is not needed.
+        # The table leaves out the reads of uncommitted transactions. A key that appears only in such reads is not in
+        # the table, so its revision is not needed.
         if key_code is None:
             continue
         value_code = int(encoder.encode([value])[0])

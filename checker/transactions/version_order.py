@@ -53,11 +53,11 @@ def _order_by_revision(table: TransactionTable) -> Iterator[tuple[int, int, int]
 def _order_by_real_time(findings: Findings) -> Iterator[tuple[int, int, int]]:
     """Derives the order of each key's values from real time, and yields it as (key, earlier value, later value).
 
-    If T1 returned before T2 began, the last value of a key that T1 read or wrote precedes the first one of T2.
+    Suppose that T1 returned before T2 began, and both used the same key. Then the value that T1 last read or wrote
+    comes before the value that T2 first read or wrote.
 
-    Yielding all such pairs would be quadratic. So T2 is paired only with the frontier of the key: the completed
-    transactions after whose return no other completed one began. The other pairs follow by transitivity. The frontier
-    is never larger than the number of concurrent transactions.
+    Yielding all such pairs would take quadratic time. So the pair (T1, T2) is skipped if another transaction on that
+    key ran entirely between them. The skipped pairs follow by transitivity.
     """
     table = findings.table
     committed = findings.committed
@@ -73,6 +73,8 @@ def _order_by_real_time(findings: Findings) -> Iterator[tuple[int, int, int]]:
         returned = int(table.returned[txn])
         if returned < NEVER:
             events.append((returned, True, key, txn))
+    # For each key, the most recently completed transactions. A transaction is removed once another one has run from
+    # start to end after it. So a set is never larger than the number of concurrent transactions.
     frontiers: dict[int, set[int]] = {}
     frontier_at_invocation: dict[tuple[int, int], set[int]] = {}
     for _, is_completion, key, txn in sorted(events):
@@ -91,7 +93,7 @@ def report_cyclic_versions(findings: Findings, order: VersionOrder) -> set[int]:
     Returns the keys with such a cycle. Their order is meaningless, so no dependencies may be inferred from it.
     """
     cycles = _find_version_cycles(findings.table, order)
-    # The initial value precedes all others. So if `order` puts a value before it, those two values form a cycle too.
+    # No value can come before a key's initial value. If `order` claims that one does, report the pair as a cycle.
     before_initial = []
     for key, successors in order.items():
         before_initial += [(key, value) for value, later_values in successors.items() if NIL in later_values]
@@ -102,7 +104,7 @@ def report_cyclic_versions(findings: Findings, order: VersionOrder) -> set[int]:
 
 
 def _find_version_cycles(table: TransactionTable, order: VersionOrder) -> list[list[Version]]:
-    """Returns the strongly connected components of the order that contain more than one version."""
+    """Finds the groups of values that `order` puts in a cycle, such as "1 before 2, and 2 before 1"."""
     nodes: dict[Version, int] = {}
     edges = EdgeList(0)
     for key, successors in order.items():

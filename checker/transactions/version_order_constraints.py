@@ -1,15 +1,11 @@
-"""Expresses what is known about a history's version order as ordering constraints for one consistency model.
+"""Turns what is known about the order of a history's writes into constraints for one consistency model.
 
-A history does not always reveal the order in which the versions of a key were installed. A consistency model holds if
-*some* version order produces no cycle that the model forbids. `OrderFacts` holds the facts that every version order
-must respect. `OrderConstraints` states the problem for one kind of cycle. Two searches solve it:
-`greedy_serial_order.py` is fast but incomplete, and `version_order_search.py` is exact but limited to few transactions.
+A history does not always reveal the order in which the values of a key were written. A consistency model holds if at
+least one possible order creates no dependency cycle that the model forbids.
 
-*Snapshot isolation reduces to the serializability of half transactions.* Each transaction is split into a begin node,
-which does its reads, and a commit node, which does its writes. The begin node also writes a lock for each key that the
-transaction will write, and the commit node reads that lock, so that no other writer of the key can begin in between.
-The halves have a serial order if and only if every cycle of transactions has two adjacent rw edges. This is because ww,
-wr, process and real-time edges lead from a commit to a begin, while rw edges lead from a begin to a commit.
+`OrderFacts` holds what the history proves. `OrderConstraints` turns those facts into a graph whose nodes must be put in
+order. Two searches look for such an order. `greedy_serial_order.py` is fast but may miss a solution.
+`version_order_search.py` is exact, but can handle only a limited number of transactions.
 """
 
 from __future__ import annotations
@@ -45,7 +41,7 @@ class ExternalRead(NamedTuple):
 
 
 class WriteOrder(NamedTuple):
-    """Transaction `earlier` installed its version of `key` before transaction `later` did."""
+    """Records that the transaction `earlier` wrote `key` before the transaction `later` did."""
 
     key: int
     earlier: int
@@ -53,9 +49,10 @@ class WriteOrder(NamedTuple):
 
 
 class OrderFacts(NamedTuple):
-    """What the history proves about reads and writes, regardless of the unknown order of each key's versions.
+    """Holds what the history proves about its transactions, as input for the search for a valid order of the writes.
 
-    `writes` has a (key, txn) pair for each installed version.
+    `reads` says which transaction read from which. `writes` has a (key, transaction) pair for each committed write.
+    `write_orders` lists the pairs of writes whose order is already known.
     """
 
     table: TransactionTable
@@ -90,23 +87,31 @@ class OrderFacts(NamedTuple):
 
 
 class OrderConstraints:
-    """Holds graph nodes for transactions, and the constraints that a serial order of these nodes must satisfy.
+    """Holds the constraints that a serial order of the transactions must satisfy, as a graph.
 
-    The nodes are transactions (or their halves), one node for `INITIAL`, and auxiliary nodes that encode real time.
+    Most nodes stand for a transaction. For snapshot isolation, each transaction has two nodes: its begin and its
+    commit. One extra node writes the initial values, and further helper nodes encode real-time order.
 
     - `edges` has a pair (a, b) for each node a that must precede node b.
-    - `writers[key]` lists the nodes that install a version of the key.
-    - `readers[key][writer]` lists the nodes that read that writer's version. No other writer of the key may run between
-      the writer and such a reader.
-    - `needs_serial_order` is False if only G-single is forbidden. Readers then need not agree on one order, and another
-      writer is in the way only if it precedes the reader through dependencies.
+    - `writers[key]` lists the nodes that write the key.
+    - `readers[key][writer]` lists the nodes that read that writer's value. No other write of the key may come between
+      the writer and these readers.
     - `time_hints[node]` is the event index at which the node probably ran.
     """
 
     def __init__(self, facts: OrderFacts, cycle_kind: str, suffix: str) -> None:
         table = facts.table
         txns = facts.transactions()
+        # For snapshot isolation, each transaction is split into two nodes. Its begin node does the reads, and its
+        # commit node does the writes. Snapshot isolation holds exactly if these nodes have a serial order in which no
+        # two writers of a key overlap (see `_add_write_locks`).
+        #
+        # This works because an rw edge leads from a begin to a commit, and all other edges lead from a commit to a
+        # begin. So a cycle with two rw edges in a row, which snapshot isolation allows, is no longer a cycle after the
+        # split.
         is_split = cycle_kind == G_NONADJACENT
+        # A model that forbids only G-single does not need one serial order that explains all reads. A read may then
+        # miss a newer write, unless a chain of dependencies leads from that write to the reader.
         self.needs_serial_order = cycle_kind != G_SINGLE
         self._txns = txns
         self._nodes_per_txn = 2 if is_split else 1
@@ -181,7 +186,8 @@ class OrderConstraints:
     def _add_realtime_edges(self, table: TransactionTable) -> None:
         """Orders each transaction after all transactions that returned before it began.
 
-        A chain with one auxiliary node per completion gives the same reachability as an edge for every such pair.
+        An edge for every such pair would be too many. Instead, the completions form a timeline of helper nodes. Each
+        transaction gets one edge, from the last helper node before its start.
         """
         completions = sorted((int(table.returned[txn]), txn) for txn in self._txns if table.returned[txn] < NEVER)
         chain_end = len(self.time_hints) - 1
@@ -201,27 +207,29 @@ class OrderConstraints:
         """Adds edges that order the values of each key by real time.
 
         Suppose that T1 read or wrote the value A, and returned before T2 began. If T2 read or wrote the value B, then A
-        precedes B. The other constraints imply this too, but the search would need many steps to derive it.
-
-        One chain of helper nodes per key covers most pairs of values. Values that were in use at the same time get
-        direct edges instead. Either there are few such pairs, or they contradict each other immediately.
+        was written before B. The other constraints imply this too, but the search would need many steps to derive it.
         """
         for spans in _compute_access_spans(facts).values():
             versions = sorted(
                 (first_return, writer) for writer, (first_return, _) in spans.items() if writer != INITIAL
             )
-            # The loop adds a chain of helper nodes. Node `chain_base + i` comes after the writers of `versions[:i]`.
-            # So one edge from that node orders a transaction after all of those writers.
+            # To save edges, the loop links the key's writers into a timeline of helper nodes. The helper `chain_base +
+            # i` comes after the first i writers in `versions`. So a single edge from that helper puts a transaction
+            # after all i writers.
             chain_base = len(self.time_hints) - 1
             for index, (first_return, writer) in enumerate(versions):
                 last_invocation = spans[writer][1]
                 earlier_count = bisect_left(versions, (last_invocation, INITIAL))
                 if index and earlier_count:
                     self.edges.append((chain_base + min(earlier_count, index), self._begin_node[writer]))
+                # The timeline covers only the writers earlier in `versions`. A later one may also have to come first,
+                # if the two values were in use at the same time. That needs a direct edge. The edges stay few, because
+                # the loop stops at the first contradiction.
                 for _, other_writer in versions[index + 1 : earlier_count]:
                     self.edges.append((self._commit_node[other_writer], self._begin_node[writer]))
                     if spans[other_writer][1] > first_return:
-                        # Each of these two values must precede the other. That is a cycle, so more edges add nothing.
+                        # Real time requires each of these two writes to come before the other. That contradiction
+                        # already rules out every order, so there is no need to add more edges.
                         break
                 self.time_hints.append(-1)
                 self.edges.append((self._commit_node[writer], chain_base + index + 1))
@@ -230,9 +238,10 @@ class OrderConstraints:
 
 
 def _compute_access_spans(facts: OrderFacts) -> dict[int, dict[int, tuple[int, int]]]:
-    """Returns time bounds for each version of each key, from the transactions that read or wrote that version.
+    """Finds out when each value of each key was in use, from the transactions that read or wrote that value.
 
-    The result maps a key and then the version's writer to (earliest completion, latest invocation).
+    `result[key][writer]` describes the value that `writer` wrote. It holds two event indices: when the first of those
+    transactions completed, and when the last of them was invoked.
     """
     table = facts.table
     accesses = [(key, txn, txn) for key, txn in facts.writes]

@@ -1,12 +1,14 @@
-"""Decides whether the unknown part of a version order can be chosen so that a consistency model holds.
+"""Decides whether the writes whose order is unknown can be ordered so that a consistency model holds.
 
-The greedy scheduler runs first. It takes roughly linear time and almost always finds an order if one exists. If it gets
-stuck, an exact search examines the transactions around that point, which exposes most violations. Finally, the exact
-search examines the whole history if it is small enough.
+There are up to three stages:
 
-The exact search combines propagation with backtracking. Take two writers A and B of one key. If B precedes a reader of
-A's version, then B cannot write after A, so B must write first. That adds edges, which may decide further pairs. When
-nothing more follows, the search tries both orders of an undecided pair.
+1. A greedy search without backtracking runs in roughly linear time. It almost always finds an order if one exists.
+2. If it gets stuck, an exact search examines the transactions around that point. This exposes most violations.
+3. Finally, the exact search examines the whole history, if the history is small enough.
+
+The exact search first deduces what it can. For example, A and B both write x, and R reads A's value. If B is known to
+precede R, then B must have written before A, or else R would have read B's value. Each deduction may allow further
+ones. When nothing more follows, the search picks two unordered writes and tries both orders.
 """
 
 from __future__ import annotations
@@ -24,18 +26,18 @@ _WriterPair = tuple[int, int, int]
 
 
 class UndecidedError(Exception):
-    """Raised when the greedy scheduler found no order and the history is too large for the exact search."""
+    """Raised when a quick search finds no valid order of writes, and the history is too large to try all orders."""
 
 
 def find_transactions_without_valid_order(
     facts: OrderFacts, cycle_kind: str, suffix: str, meter: BudgetMeter
 ) -> OrderFacts | None:
-    """Looks for a set of transactions that has a forbidden dependency cycle however the writes to each key are ordered.
+    """Looks for a set of transactions whose writes cannot be put in any valid order.
 
-    A cycle is forbidden if it is of `cycle_kind` or of a more severe kind.
+    An order is valid if it creates no dependency cycle of the kind `cycle_kind`, or of a more severe kind.
 
-    Returns None if the whole history has an order without such a cycle. Raises `UndecidedError` if neither could be
-    shown, and `OutOfBudgetError` if the budget runs out.
+    Returns None if the whole history has a valid order. Raises `UndecidedError` if the history is too large to decide,
+    and `OutOfBudgetError` if the budget runs out.
     """
     stuck_txns = _schedule_greedily(facts, cycle_kind, suffix, meter)
     if not stuck_txns:
@@ -51,12 +53,12 @@ def find_transactions_without_valid_order(
 
 
 def _schedule_greedily(facts: OrderFacts, cycle_kind: str, suffix: str, meter: BudgetMeter) -> list[int]:
-    """Makes a quick attempt, without backtracking, to find a serial order of the transactions.
+    """Tries to find a serial order of the transactions with a few quick attempts that never backtrack.
+
+    The first attempts add stricter rules than requested, such as real-time order. Extra rules leave fewer wrong choices
+    to make, and an order that obeys them obeys the requested rules too.
 
     Returns [] on success. Otherwise it returns the transactions that the last attempt could not place.
-
-    The first attempts use stricter rules than requested, such as real-time order. An order that obeys them obeys the
-    requested rules too, and the extra rules leave fewer wrong choices to make.
     """
     cycle_kinds = [G2_ITEM]
     if cycle_kind != G2_ITEM:
@@ -122,8 +124,8 @@ def has_valid_version_order(constraints: OrderConstraints, meter: BudgetMeter) -
         if not undecided:
             return True
         if constraints.needs_serial_order:
-            # When the goal is a serial order, two writes that have been ordered need no further checks.
-            # So the branches below examine only the pairs of writes that are still undecided.
+            # For a serial order, ordering two writes adds all the edges that their order implies. Such a pair never has
+            # to be checked again, so keep only the undecided pairs.
             pairs = undecided
         key, first, second = undecided[0]
         # Try both orders of the two writes. The stack is last in, first out, so (first, second) is explored first.
@@ -165,12 +167,11 @@ class _PartialOrder:
         return clone
 
     def propagate(self, pairs: list[_WriterPair], meter: BudgetMeter) -> list[_WriterPair] | None:
-        """Fixes the order of each pair of writes whose opposite order would create a cycle, until nothing changes.
+        """Deduces the order of as many pairs of writes as possible, without guessing.
 
-        Returns the pairs that could still go either way, or None if some pair creates a cycle in both orders.
+        If one order of a pair would create a cycle, the other order is recorded. This repeats until nothing changes.
 
-        When the goal is a serial order, a pair that has been fixed needs no further checks. For the other consistency
-        models, a later edge can still make that pair part of a forbidden cycle, so every round checks all pairs again.
+        Returns the pairs that could still go either way. Returns None if some pair creates a cycle in both orders.
         """
         node_count = len(self._descendants)
         while True:
@@ -191,6 +192,8 @@ class _PartialOrder:
             meter.spend(1 + len(pairs) // 8, 16 * node_count * (node_count // 8 + 32))
             if not has_changed:
                 return undecided
+            # For a serial order, a pair of writes that has been ordered never has to be checked again. For the other
+            # consistency models, a later edge can still put that pair on a forbidden cycle, so all pairs are rechecked.
             if self._needs_serial_order:
                 pairs = undecided
 

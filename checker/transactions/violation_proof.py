@@ -1,8 +1,8 @@
-"""Builds a readable proof that every possible version order of a few transactions produces a forbidden cycle.
+"""Builds a readable proof that a few transactions form a forbidden cycle, no matter how their writes are ordered.
 
 The transactions are first reduced to a minimal subset. The proof then tries both orders of each pair of writes to the
-same key. If only one order produces a cycle, the opposite order is a fact from then on. The proof ends with a pair of
-writes for which both orders produce a cycle.
+same key. If "A before B" creates a cycle, then B must come before A, and later steps may rely on that. The proof ends
+with a pair of writes for which both orders create a cycle.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _MAX_TRANSACTIONS = 24
 
 
 class ProofStep(NamedTuple):
-    """One step of a proof by contradiction: assuming this order of two writes produces the forbidden `cycle`.
+    """One step of a proof by contradiction. If two writes have the order `assumption`, the forbidden `cycle` results.
 
     If `assumption` is None, the cycle exists in any case.
     """
@@ -37,16 +37,17 @@ class ProofStep(NamedTuple):
 class Refutation:
     """A proof that the transactions violate a consistency model, whatever the order of their writes was.
 
-    Usually one dependency cycle proves a violation. But if the order of some writes is unknown, there may be no single
-    such cycle, although each possible order creates one. This class holds the argument for that case.
+    Usually one dependency cycle proves a violation. But if the order of some writes is unknown, each possible order may
+    create a different cycle. The proof must then go through the cases.
 
-    Each of those cycles is at least as severe as the anomaly `kind`. `proof` lists the steps, each of which assumes an
-    order of two writes and shows the resulting cycle. It is empty if such simple steps are not enough.
+    Each step in `proof` assumes an order of two writes and shows the resulting cycle. `kind` names the mildest anomaly
+    among these cycles. `proof` is empty if the violation is certain, but no proof of this simple form was found.
     """
 
     def __init__(self, findings: Findings, facts: OrderFacts, consistency_model: str, meter: BudgetMeter) -> None:
         query = consistency_models.get_forbidden_cycle_kinds(consistency_model)
-        # `cycle_kind` is None only if the order of the writes is irrelevant, and then no such proof is ever requested.
+        # A `Refutation` is built only for consistency models that depend on the order of the writes, and all of those
+        # have a `cycle_kind`.
         assert query.cycle_kind is not None
         core = minimize_transactions_without_valid_order(facts, query.cycle_kind, query.suffix, meter)
         self._findings = findings
@@ -92,15 +93,16 @@ class Refutation:
 
 
 def _build_proof(findings: Findings, facts: OrderFacts, consistency_model: str) -> list[ProofStep]:
-    """Builds a proof that the writes have no valid order.
+    """Builds a proof that the writes have no valid order. Returns [] if it finds no proof.
 
-    Each step rules out one order of two writes, given the steps before it. The last two steps rule out both orders of
-    the same two writes, which is the contradiction.
+    Each step shows that putting one write before another creates a forbidden cycle. It may rely on earlier steps. The
+    last two steps do so for "A before B" and for "B before A", so no order is left.
     """
     cycle = _find_forbidden_cycle(findings, facts, consistency_model)
     if cycle:
         return [ProofStep(None, cycle)]
-    # Holds the write orders proved so far. Each maps to its proof: the cycle that the opposite order would create.
+    # The facts of the form "write A precedes write B" that are proved so far. Each maps to its proof, which is the
+    # dependency cycle that "B precedes A" would create.
     lemmas: dict[WriteOrder, ProofStep] = {}
     pairs = _find_unordered_pairs(facts)
     while pairs:
@@ -147,8 +149,7 @@ def _drop_unused_lemmas(
 ) -> list[ProofStep]:
     """Shortens a proof by dropping the intermediate steps (lemmas) that its conclusion does not need.
 
-    Starting from the final steps, this keeps each lemma that a kept step relies on. `_orders_used_by` may also name a
-    lemma that is proved only after the step. The step cannot have relied on that one, so it does not count.
+    It works backwards from the final steps, and keeps each lemma that a kept step relies on.
     """
     steps = [*lemmas.values(), *final_steps]
     index_of_lemma = {order: index for index, order in enumerate(lemmas)}
@@ -157,6 +158,7 @@ def _drop_unused_lemmas(
         if index not in needed:
             continue
         for order in _orders_used_by(facts, steps[index].cycle):
+            # A step can rely only on lemmas that were proved before it.
             if order in index_of_lemma and index_of_lemma[order] < index:
                 needed.add(index_of_lemma[order])
     return [steps[index] for index in sorted(needed)]

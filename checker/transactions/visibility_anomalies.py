@@ -1,21 +1,26 @@
 """Finds anomalies in which a transaction sees only part of what it should, such as fractured reads.
 
-These anomalies define the consistency models between read committed and snapshot isolation. Adya's kinds of cycles are
-too coarse for these models, which allow some cycles of a kind and forbid others. Instead, each model says what else a
-transaction must see once it has seen a write of another transaction:
+The consistency models between read committed and snapshot isolation are defined by these anomalies. Adya's kinds of
+cycles are too coarse for these models, which allow some cycles of a kind and forbid others.
 
-| anomaly | a read misses a write of a transaction that ... | forbidden from |
+In the first four anomalies, a transaction T misses a write of another transaction, W:
+
+| anomaly | T should have seen the write because ... | weakest model that forbids it |
 |---|---|---|
-| observed-transaction-vanishes | an earlier read of its transaction saw | monotonic atomic view |
-| fractured-read | any read of its transaction saw | read atomic |
-| G-monotonic | an earlier read saw, or that such a transaction had seen, and so on | monotonic view |
-| causality-violation | any read saw, or that such a transaction had seen, and so on | causal consistency |
+| observed-transaction-vanishes | T had already read from W | monotonic atomic view |
+| fractured-read | T reads from W, earlier or later | read atomic |
+| G-monotonic | T had already read from W, directly or indirectly | monotonic view |
+| causality-violation | T reads from W, earlier or later, directly or indirectly | causal consistency |
 
-Prefix consistency also forbids a long fork: snapshots that are not prefixes of one order of the commits. Update
-serializability forbids G-update, a cycle with at most one read-only transaction. `consistency_models.py` names the
-sources.
+"Indirectly" means, for example, that T reads from a transaction that read from W.
 
-Only dependencies that hold in every order of the versions are used, so each finding is certain.
+Two more anomalies are found here:
+
+- In a long fork, transactions disagree on the order of the commits. Prefix consistency forbids this.
+- G-update is a cycle with at most one read-only transaction. Update serializability forbids this.
+
+Every finding is certain, because it does not depend on any unknown order of writes. `consistency_models.py` cites the
+papers that define the models.
 """
 
 from __future__ import annotations
@@ -154,10 +159,12 @@ class _ReadsFromGraph:
         return None
 
     def _iter_required_writes(self, rule: _VisibilityRule) -> Iterator[tuple[_ObservedRead, int]]:
-        """Yields (read, writer) wherever `rule` requires a read to reflect a write whose value it did not return.
+        """Yields (read, writer) for each read that should have seen a write of `writer`, but returned another value.
 
-        For example, a transaction that has read y from W must also see the write of x by W. Such a pair is not a
-        violation yet, because the read may have returned an even newer value.
+        For example, a transaction W writes x and y. A transaction that reads y from W should also see W's write of x.
+        `rule` says exactly which writes must be seen.
+
+        A yielded pair is only a suspect, because the read may have returned an even newer value.
         """
         ancestors = self._compute_ancestors() if rule.is_transitive else {}
         for txn, reads in self._meter.iter_with_budget(self._reads_by_txn.items()):
@@ -206,16 +213,18 @@ class _ReadsFromGraph:
     def find_long_fork(self) -> AnomalyExample | None:
         """Looks for a long fork: transactions whose snapshots disagree on the order of the commits.
 
-        For example, one reader sees a write of x but not a write of y, and another reader sees the opposite. This shows
-        up as a cycle in a graph where each snapshot comes after the commits that it sees, and before those that it
-        misses.
+        For example, one reader sees a write of x but not a write of y, and another reader sees the opposite.
 
-        The graph has three kinds of nodes: a transaction's commit (its index), ("snapshot", txn), and ("replaced", key,
-        writer) for the moment at which that writer's version of the key is overwritten.
+        To find this, a graph puts each snapshot after the commits that it sees, and before the commits that it misses.
+        A long fork is a cycle in that graph.
         """
         # The values are lists, not sets, so that the reported cycle does not depend on hash order.
         predecessors: dict[Hashable, list[Hashable]] = {}
 
+        # The graph has three kinds of nodes:
+        # - A transaction's index stands for its commit.
+        # - ("snapshot", txn) is the moment at which the transaction `txn` takes its snapshot.
+        # - ("replaced", key, writer) is the moment at which the value that `writer` wrote to `key` is overwritten.
         def add_edge(earlier: Hashable, later: Hashable) -> None:
             predecessors.setdefault(later, []).append(earlier)
 
