@@ -1,4 +1,4 @@
-"""Names the anomalies of watches, and collects their occurrences into a verdict."""
+"""Defines the anomalies that a watch can show, such as a missing event, and builds a verdict from those found."""
 
 from __future__ import annotations
 
@@ -27,8 +27,9 @@ SPLIT_REVISION = "watch-split-revision"
 WRONG_PREVIOUS_VALUE = "watch-wrong-previous-value"
 INVENTED = rules.INVENTED
 REFUSED = rules.REFUSED
-# The next two anomalies are only warnings. The first can come from a connection that died unnoticed. The second is a
-# true statement, although a client that resumes from it gets events that it did not ask for.
+# The next two anomalies are only warnings. A watch may fall silent simply because its connection died unnoticed. And a
+# progress notification for a revision before the watch's start is not false. But a client that resumes from that
+# revision gets events that it did not ask for.
 SILENT_STREAM = "watch-silent-stream"
 PROGRESS_BEFORE_START = "watch-progress-before-start"
 ALLOWED = frozenset({SILENT_STREAM, PROGRESS_BEFORE_START})
@@ -60,7 +61,10 @@ def describe_completion(op: Op) -> str:
 
 
 def build_watch_verdict(anomalies: Iterable[WatchAnomaly], model_name: str, operation_count: int) -> Verdict:
-    """Explains the earliest violation, and lists the first example of each kind and cause in `Verdict.anomalies`."""
+    """Builds the verdict for the watch anomalies that were found. Its explanation describes the earliest violation.
+
+    `Verdict.anomalies` counts each kind of anomaly, and keeps the first example for each `WatchAnomaly.cause`.
+    """
     verdict = Verdict(verdict=VALID, model=model_name, way=ALGORITHM, operations=operation_count)
     for anomaly in sorted(anomalies, key=lambda anomaly: anomaly.operations[-1].returned or 0):
         is_forbidden = anomaly.kind not in ALLOWED

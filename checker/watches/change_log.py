@@ -25,7 +25,9 @@ class ChangeLog:
     def __init__(self, updates: Sequence[KeyUpdate], streams: Sequence[Stream], meter: BudgetMeter) -> None:
         self.anomalies: list[WatchAnomaly] = []
         self._acknowledged: dict[KeyChange, Op] = {}
-        self._observed: dict[KeyChange, tuple[Stream, Op]] = {}  # This has the first receiver of each other change.
+        # The changes that a watch delivered but no client got acknowledged. Each maps to the first watch that delivered
+        # it, and to the operation that received the event.
+        self._observed: dict[KeyChange, tuple[Stream, Op]] = {}
         self._indeterminate: dict[tuple[str, Hashable], deque[Op]] = defaultdict(deque)
         self._failed: dict[tuple[str, Hashable], Op] = {}
         self._revisions_by_key: dict[str, list[tuple[int | None, Op]]] = defaultdict(list)
@@ -59,7 +61,11 @@ class ChangeLog:
         self._latest_by_content[change.key, change.value] = change
 
     def _match_with_indeterminate_update(self, change: KeyChange, stream: Stream, receiver: Op) -> None:
-        """Uses up the earliest update that can explain an event. Events must come in the order of their arrival."""
+        """Finds the indeterminate update that caused a watch event, or records an anomaly if there is none.
+
+        This picks the earliest update with the same key and value. Each update can explain only one change. Call this
+        for the events in the order of their arrival.
+        """
         content = change.key, change.value
         candidates = self._indeterminate[content]
         if candidates and candidates[0].invoked < (receiver.returned or 0):
@@ -77,7 +83,7 @@ class ChangeLog:
             self.anomalies.append(_describe_invented_event(change, stream, receiver))
 
     def list_changes(self, stream: Stream, first_revision: int, end_revision: int) -> list[KeyChange]:
-        """Returns the changes of the stream's keys from `first_revision` up to, but without, `end_revision`."""
+        """Returns the changes to the keys that `stream` watches, with `first_revision <= revision < end_revision`."""
         key_filter = stream.key, stream.is_prefix
         if key_filter not in self._changes_by_filter:
             self._changes_by_filter[key_filter] = sorted(self._find_changes_of_keys(stream), key=_get_revision)
@@ -92,7 +98,11 @@ class ChangeLog:
         return changes[first:end]
 
     def may_be_discarded(self, change: KeyChange, stream: Stream, receiver: Op) -> bool:
-        """Returns whether newer changes of the same key may have replaced a change before `receiver` completed."""
+        """Returns whether the store may have discarded a change before the watch could deliver it.
+
+        Some stores keep only the latest few changes of each key. The change may then be gone if enough newer updates
+        began before the operation `receiver` completed.
+        """
         if stream.kept_versions is None:
             return False
         retention = change.key, stream.kept_versions
@@ -110,7 +120,11 @@ class ChangeLog:
         return self._acknowledged.get(change) or self._observed[change][1]
 
     def describe_divergence(self, stream: Stream, receiver: Op, delivered: KeyChange, other: KeyChange) -> WatchAnomaly:
-        """Reports two changes with one revision. A watch that delivered the acknowledged one is not blamed."""
+        """Reports that two different changes have the same revision.
+
+        If the store acknowledged one change to a client, that change counts as correct. The report then blames the
+        watch that delivered the other change.
+        """
         if delivered in self._acknowledged and other in self._observed:
             stream, receiver = self._observed[other]
             delivered, other = other, delivered
@@ -136,9 +150,12 @@ def _get_key(change: KeyChange) -> str:
 
 
 def _find_earliest_discard_times(updates: Sequence[tuple[int | None, Op]], kept_versions: int) -> dict[int, int]:
-    """Maps each revision of one key to the time by which `kept_versions` newer updates had been invoked, if ever.
+    """Maps each revision of one key to the earliest event index at which the store may have discarded it.
 
-    An update without a revision counts as newer than all others.
+    The store keeps only the latest `kept_versions` changes of the key. So it may discard a revision once that many
+    newer updates have been invoked. Revisions that never reach this point are left out.
+
+    An update with an unknown revision is assumed to be newer than all others.
     """
     earliest_invocations = sorted(op.invoked for revision, op in updates if revision is None)[:kept_versions]
     known_updates = [(revision, op.invoked) for revision, op in updates if revision is not None]
@@ -152,7 +169,7 @@ def _find_earliest_discard_times(updates: Sequence[tuple[int | None, Op]], kept_
 
 
 def _find_first_deliveries(streams: Sequence[Stream], meter: BudgetMeter) -> dict[KeyChange, tuple[Stream, Delivery]]:
-    """Returns the first delivery of each change, in the order of these deliveries."""
+    """Maps each change to the first watch event that reported it. The result is ordered by the time of arrival."""
     deliveries = [(stream, delivery) for stream in streams for delivery in stream.deliveries]
     deliveries.sort(key=lambda pair: pair[1].op.returned or 0)
     first_deliveries: dict[KeyChange, tuple[Stream, Delivery]] = {}

@@ -1,4 +1,4 @@
-"""Defines the input of the watch checker, independently of the format of a history: updates and streams."""
+"""Defines the records that the watch checker reads, so that it does not depend on the format of a history."""
 
 from __future__ import annotations
 

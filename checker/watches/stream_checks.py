@@ -1,8 +1,10 @@
 """Compares the events of one watch with the store's sequence of changes.
 
-A watch may lag behind for any time. But an event at revision R claims that all earlier changes since the start of the
-watch have been delivered, and a progress notification claims that for R too. If every watch keeps these claims, all
-watches agree.
+A watch may deliver its events arbitrarily late, but it must not skip any. When it delivers a change at revision R, it
+must already have delivered all earlier changes since its start. When it sends a progress notification for R, it must
+have delivered the changes at R as well.
+
+Each watch is checked on its own. If all of them pass, they also agree with each other.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ def _describe_delivery(stream: Stream, delivery: Delivery) -> str:
 
 
 def _find_misplaced_events(stream: Stream, meter: BudgetMeter) -> Iterator[WatchAnomaly]:
-    """Finds the events that the stream must not deliver, or must not deliver any more."""
+    """Finds watch events that are duplicates, out of order, for the wrong key, or older than the requested start."""
     first_deliveries: dict[KeyChange, Delivery] = {}
     highest: Delivery | None = None
     for delivery in meter.iter_with_budget(stream.deliveries):
@@ -56,7 +58,10 @@ def _find_misplaced_events(stream: Stream, meter: BudgetMeter) -> Iterator[Watch
 
 
 def _rank(delivery: Delivery) -> tuple[int, bool]:
-    """Returns the position of an event in a correct stream. Progress follows the changes of its revision."""
+    """Returns a sort key that gives the order in which a watch must deliver its events.
+
+    Events are ordered by revision. A progress notification comes after the changes with the same revision.
+    """
     return delivery.revision, delivery.change is None
 
 
