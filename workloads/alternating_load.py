@@ -30,16 +30,16 @@ MIN_OPS_PER_SECOND = 20.0
 class AlternatingLoad:
     """Generates load for one of two concurrent benchmark runs, which take turns so that only one is busy at a time.
 
-    After the last turn, the run switches to its regular load.
+    During its turns, the run first measures latency and then throughput. Afterwards it switches to its regular load.
 
     Args:
-        closed_loop: The load during this run's turns.
-        regular: The load after the turns have ended.
+        closed_loop: Generates the operations during this run's turns.
+        regular: Generates the operations after the turns have ended.
         seed: Determines the order of the turns. Both runs must use the same seed.
         first: True for one of the two runs and False for the other.
         until: The time in nanoseconds at which the turns end.
         clients: The workers that send operations during the turns.
-        short: The length of a turn in the latency phase, in nanoseconds.
+        short: How long each turn lasts while latency is measured, in nanoseconds.
     """
 
     def __init__(
@@ -89,8 +89,8 @@ class AlternatingLoad:
         """Returns the workers that may invoke an operation now, starting with the one that has been idle longest."""
         idle = [number for number in free if number in self._clients]
         if self._now_ns < self._latency_end_ns and len(idle) < len(self._clients):
-            # The benchmark first measures latency, with only one operation in flight at a time. One is in flight now,
-            # so no worker may start another.
+            # While latency is measured, only one operation may run at a time. A worker is still busy, so no other
+            # worker may start.
             return []
         if not self._owns_time_slice(self._now_ns // self._turn_ns):
             return []
