@@ -1,20 +1,19 @@
-"""Implements `Cluster` in virtual time and in a single thread, so that the seed alone decides the course of a run.
+"""Simulates a cluster in virtual time and in a single thread, so that the seed alone decides what happens in a run.
 
-**The fault model.** Raft must stay safe under all of the following, and must make progress again once a majority is
-running and connected:
-
-- Messages are lost, duplicated, delayed, reordered, or held back for a long time (`harness/sim/env/network.py`).
-- Processes are paused, slowed down, or killed between any two effects of their Raft core.
-- Power cuts keep any subset of the unsynced writes (`harness/sim/env/file_system.py`).
-- Disks are slow, full or failing. A node must stop after a failed write.
-- Clocks drift, jump and freeze. Only lease reads depend on clocks, and only on a bound for their drift.
-
-No such protocol survives a disk that lies about its syncs, or an empty disk under the name of an existing member.
-
-The simulation runs the node's own Raft core, storage, recovery, request parser and table of responses. Only sockets
-with their HTTP parser, files and clocks are replaced. `poll` advances virtual time to the next event that concerns the
-main loop, so a trigger fires at the exact instant of its event. Raft's invariants are checked after each step of a node
+The simulator runs the real node's Raft, storage, recovery and request handling code. It replaces only sockets, HTTP
+parsing, files and clocks. Raft's invariants are checked each time a node has handled an input
 (`harness/sim/invariants/step_checks.py`).
+
+Raft must stay safe under the following faults. It must also make progress again once a majority is running and
+connected.
+
+- Messages are lost, duplicated, delayed or reordered (`harness/sim/env/network.py`).
+- Processes are paused, slowed down, or killed, even between two sends or disk writes.
+- Power cuts lose any subset of the unsynced writes (`harness/sim/env/file_system.py`).
+- Disks are slow, full or failing. A node must stop after a failed write.
+- Clocks drift, jump and freeze. Only lease reads depend on clocks: they assume that the drift is bounded.
+
+Raft is not expected to survive a disk that ignores fsync, or a member that comes back with an empty disk.
 """
 
 from __future__ import annotations
@@ -60,9 +59,9 @@ from splitbrain.raftnode.messages import Configuration, Limits
 # The scheduler returns to `poll` after this many events, so that `poll` can notice a node that floods the network.
 # Changing this number does not change what happens in a run.
 MAX_EVENTS_PER_BATCH = 20_000
-# A buggy node may send messages endlessly, so that simulated time hardly advances. To detect that, the events in one
-# simulated second are limited. Each client operation raises the limit, because clients without a rate limit can
-# legitimately cause any number of events.
+# A buggy node may send messages endlessly, so that simulated time hardly advances. To detect this, the number of events
+# per simulated second is limited. Each client operation raises the limit, because fast clients can legitimately cause
+# any number of events.
 MAX_EVENTS_PER_SECOND = 400_000
 EXTRA_EVENTS_PER_OPERATION = 100
 DEFAULT_LIMITS = Limits()
@@ -71,8 +70,8 @@ DEFAULT_LIMITS = Limits()
 def apply_raft_settings_to_build(build: Build, limits: Limits) -> Build:
     """Returns a copy of the node's build that uses these Raft settings, such as timeouts and batch sizes.
 
-    Settings that the build itself has changed from the default are kept, because a deliberately planted bug may depend
-    on them.
+    If the build has its own non-default value for a setting, that value is kept. The build may contain a deliberately
+    planted bug that depends on the value.
     """
     changes = {
         name: getattr(limits, name)
@@ -83,7 +82,10 @@ def apply_raft_settings_to_build(build: Build, limits: Limits) -> Build:
 
 
 def _list_node_builds(build: Build, conditions: Conditions, node_index: int) -> list[Build]:
-    """Returns one copy of the build for each set of Raft settings of this node. Each restart uses the next copy."""
+    """Returns the builds that a node cycles through, one for each start.
+
+    The builds have the same code, and differ only in their Raft settings, such as timeouts.
+    """
     return [apply_raft_settings_to_build(build, limits) for limits in conditions.limits_for_node(node_index)]
 
 
@@ -270,7 +272,8 @@ class SimulatedCluster:
         active = listener.active_faults.pop(fault)
         implementation = FAULT_TYPES[active.fault.family].simulated
         evidence: dict[str, Any] = {}
-        # Healing can run node code and so violate an invariant, because a resumed node handles its inputs at once.
+        # Catch invariant violations here too, because healing can run a node's code. For example, a paused node handles
+        # its waiting messages as soon as it is resumed.
         self._run_guarded(lambda: evidence.update(implementation.heal(self._ctx, active)))
         listener.coverage.on_fault_healed(active, evidence)
         effect_phase = FaultPhase.TOOK_EFFECT if any(evidence.values()) else FaultPhase.NO_EFFECT

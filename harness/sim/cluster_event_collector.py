@@ -108,7 +108,7 @@ class SimulatedClusterListener:
         kill_node_within_raft_step(self.ctx, host.id)
 
     def on_node_code_error(self, failure: NodeCodeError) -> None:
-        """Kills a node whose own code has raised an exception, and reports the exit that a real process would have."""
+        """Kills a simulated node whose code has raised an exception, and reports this as a process crash."""
         host, error = failure.host, failure.error
         kill_node(self.ctx, host.id, power_cut=False)
         if isinstance(error, SystemExit):

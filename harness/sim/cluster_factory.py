@@ -54,7 +54,10 @@ def create_simulated_cluster(
     observer: StepObserver | None = None,
     coverage: Coverage | None = None,
 ) -> SimulatedCluster:
-    """Returns the cluster for a scenario. By default it checks all invariants, unless the scenario is black-box.
+    """Creates the simulated cluster for a scenario.
+
+    By default, Raft's invariants are checked against the nodes' internal state. `scenario.black_box` turns these checks
+    off.
 
     Raises:
         ClusterError: The build cannot be simulated.

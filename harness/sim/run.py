@@ -1,7 +1,7 @@
 """Runs one simulated scenario in memory, without writing a file or reading a real clock.
 
-Seed searches, shrinking and replays make thousands of such runs. `harness/runner/run.py` makes the same run, but adds a
-result folder, tables and a report.
+Searching for a failing seed or shrinking a failure needs thousands of these runs. To also get a result folder and a
+report, use `harness/runner/run.py`.
 """
 
 from __future__ import annotations
@@ -54,10 +54,12 @@ def simulate(
     coverage: Coverage | None = None,
     save_events: Callable[[str, bytes], None] | None = None,
 ) -> SimulatedRun:
-    """Runs a scenario and analyzes the result.
+    """Simulates a scenario and analyzes the result.
 
-    Without an `observer`, the scenario decides whether invariants are checked after each step. At the end of the run,
-    `save_events` is called with each node's id and event log.
+    `observer` is called each time a node handles an input. The default observer checks Raft's invariants, unless
+    `scenario.black_box` is set.
+
+    At the end of the run, `save_events` is called with each node's id and event log.
 
     Raises:
         ClusterError: The build cannot be simulated.
@@ -69,7 +71,8 @@ def simulate(
         if save_events is not None:
             save_events(node, event_log)
 
-    # A black-box run does not inspect the nodes' memory, so its invariants are checked later from their event logs.
+    # In black-box mode, the simulator does not look at the nodes' internal state. So collect their event logs, from
+    # which Raft's invariants are checked after the run.
     event_log_handler = collect_event_log if scenario.black_box else save_events
     cluster = create_simulated_cluster(scenario, event_log_handler, observer, coverage)
     log = create_run_log(scenario.plan, scenario.faults, scenario.periods)
@@ -83,7 +86,7 @@ def simulate(
 
 
 def drive_simulated_run(loop: LoopState, cluster: SimulatedCluster, scenario: Scenario) -> None:
-    """Runs the main loop on a simulated cluster, and then the final checks unless the run is black-box."""
+    """Runs a test on a simulated cluster, then does the final invariant checks and records any violation."""
     loop.introspection = None if scenario.black_box else cluster
     log = loop.log
     try:

@@ -1,8 +1,10 @@
-"""Tests a disaster after the run: most nodes lose their disks, and an operator restarts all nodes unchanged.
+"""Tests a disaster at the end of a run: most nodes lose their disks, and an operator simply restarts all nodes.
 
-No store can keep its committed data available after that. But a node that still has a copy must not lose it. The nodes
-with empty disks elect a leader of an empty cluster, and the surviving nodes must refuse to follow that leader. No other
-invariant is checked during this test.
+No store can stay available with its data after that. But a node that still has the committed data must not lose it. The
+wiped nodes form a majority, so they elect a leader with an empty log. The other nodes must refuse to follow that
+leader.
+
+No other invariant is checked during this test.
 """
 
 from __future__ import annotations
@@ -27,10 +29,11 @@ SurvivingCopies = dict[str, tuple[int, str]]
 def simulate_quorum_loss(
     ctx: SimulatedFaultContext, lost_disk_count: int, run_guarded: Callable[[Callable[[], object]], None]
 ) -> InvariantViolation | None:
-    """Wipes the disks of `lost_disk_count` nodes and restarts the cluster.
+    """Wipes the disks of `lost_disk_count` nodes, restarts the cluster, and lets it run for a few seconds.
 
-    Returns a violation if a node that kept its disk then loses committed data. `run_guarded` must call its argument and
-    handle the exceptions that nodes raise.
+    Returns a violation if a node with an intact disk loses committed data, and None otherwise.
+
+    `run_guarded` is a wrapper that calls a function and handles any exception from the nodes' code.
     """
     scheduler = ctx.scheduler
     copies = _wipe_disks_and_restart(ctx, lost_disk_count)
@@ -41,11 +44,9 @@ def simulate_quorum_loss(
 
 
 def _wipe_disks_and_restart(ctx: SimulatedFaultContext, lost_disk_count: int) -> SurvivingCopies:
-    """Wipes some disks and restarts all nodes. Returns the committed data that each surviving node must keep.
+    """Wipes the disks of some nodes, and restarts all nodes.
 
-    A surviving node protects its data by refusing to follow a leader whose disk was wiped. It recognizes such a leader
-    because a new data directory has a new id. A node that never learned the old ids cannot do that, so nothing is
-    required of it.
+    Returns the committed part of the log that each node with an intact disk must keep.
     """
     node_ids = ctx.network.node_ids
     wiped_nodes = node_ids[: min(lost_disk_count, len(node_ids) - 1)]
@@ -57,6 +58,8 @@ def _wipe_disks_and_restart(ctx: SimulatedFaultContext, lost_disk_count: int) ->
             continue
         core = host.core
         index = min(core.commit, core.durable)
+        # A node protects its data by refusing to follow a leader whose disk was wiped. It detects the wipe because the
+        # leader's data directory has a new id. So require this only of nodes that know the old ids.
         if node not in wiped_nodes and core.configured_at <= index and core.known.keys() >= {*wiped_nodes, ORIGIN}:
             copies[node] = index, core.log.digest_at(index)
         kill_node(ctx, node, power_cut=True)
@@ -71,10 +74,13 @@ def _wipe_disks_and_restart(ctx: SimulatedFaultContext, lost_disk_count: int) ->
 
 
 def _find_lost_copy(ctx: SimulatedFaultContext, copies: SurvivingCopies) -> InvariantViolation | None:
-    """Returns a violation if a node that kept its disk has failed to protect its committed data, or else None.
+    """Returns a violation if a node with an intact disk has failed to protect its committed data, or else None.
 
-    It has failed if it has stopped, has lost entries, or follows a leader with a wiped disk, which would overwrite
-    them.
+    These cases are violations:
+
+    - The node has stopped.
+    - The node has lost committed entries.
+    - The node follows a leader whose disk was wiped. That leader would overwrite the node's log.
     """
     for node, (index, digest) in copies.items():
         host = ctx.hosts[node]
@@ -91,11 +97,9 @@ def _find_lost_copy(ctx: SimulatedFaultContext, copies: SurvivingCopies) -> Inva
 
 
 def _follows_wiped_leader(follower: SimulatedHost, leader: SimulatedHost) -> bool:
-    """Returns whether the follower obeys a leader although it knows that the leader's disk was wiped.
-
-    Only a node that leads the follower's current term right now counts. The follower may also name a leader because of
-    a delayed message that was sent before the wipe, which is not a bug.
-    """
+    """Returns whether `follower` follows `leader` although it knows that the leader's disk was wiped."""
     incarnation = leader.disk.incarnation
+    # `leader` must really be leading the follower's term now. Otherwise, the follower may just have received a delayed
+    # message from before the wipe, which is not a bug.
     is_current_leader = leader.core.role == LEADER and leader.core.term == follower.core.term
     return is_current_leader and follower.core.known.get(leader.id, incarnation) != incarnation

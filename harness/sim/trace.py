@@ -1,21 +1,19 @@
-"""Records a causal trace of a simulated run: which messages were sent, and which state changes they caused.
+"""Records a trace of a simulated run: which messages were sent, and which state changes they caused.
 
-The recorder wraps another step observer, so that tracing costs nothing when it is off. A failing seed is run a second
-time with the recorder, and takes the same course.
+Tracing is off in normal runs. A failing seed is simulated a second time with tracing on, and behaves identically.
 
-Each record has a number `i`, a time `t` in nanoseconds, a node `n`, a kind `k`, and its causes `c`, which are the
-numbers of earlier records:
+Each record has a number `i`, a time `t` in nanoseconds, a node `n` and a kind `k`. Its field `c` lists the numbers of
+the earlier records that caused it. The kinds are:
 
-kind     further keys                                              causes
-step     `e`: the types of the inputs; `d`: the state fields that  the sends of the arrived messages, or else the
-         changed (role, term, vote, last, commit, ...)             node's previous step
-send     `to`: the receiver; `m`: a summary of the message         the node's latest step
-answer   `a`: the type of a response to a client                   the node's latest step
-durable  `p`: the number of the last durable persist               the step that issued that persist
-down     none                                                      none
-up       `d`: the recovered state                                  none
+- `step`: The node handled some inputs. `e` lists their types, and `d` holds the changed state, such as the term. The
+  causes are the sends of the arrived messages, or else the node's previous step.
+- `send`: The node sent the message `m` to the node `to`. The cause is the node's latest step.
+- `answer`: The node sent a response of type `a` to a client. The cause is the node's latest step.
+- `durable`: The disk writes up to number `p` became durable. The cause is the step that requested write `p`.
+- `down`: The node's process died.
+- `up`: The node started, and recovered the state `d`.
 
-If no later step names a send as its cause, the message was lost or was still in flight at the end of the run.
+If a send is not the cause of any later step, the message was lost or was still in flight when the run ended.
 """
 
 from __future__ import annotations

@@ -15,19 +15,20 @@ import msgspec
 
 from splitbrain.harness.sim.coverage.state_hash import HASH_MODULUS
 
-# Coverage also counts the distinct transitions between cluster states. A transition's hash is `old_state *
-# TRANSITION_HASH_MULTIPLIER + new_state`. State hashes are built in the same way from `HASH_BASE`, so reusing that
-# number here would give many different transitions the same hash.
+# A change from one cluster state to another is hashed as `old_hash * TRANSITION_HASH_MULTIPLIER + new_hash`. This
+# multiplier must differ from `HASH_BASE`, which the state hashes themselves use. With equal multipliers, many different
+# changes would get the same hash.
 TRANSITION_HASH_MULTIPLIER = 998_244_353
 
-# Maps the name of each coverage probe to its description, in the order of the printed coverage table.
+# The situations that the simulator counts to measure its test coverage. Maps each name to a description, in the order
+# in which they are printed.
 COVERAGE_PROBES: dict[str, str] = {
-    # These probes cover the shape of the cluster.
+    # The following situations are about how the cluster is set up, such as its size.
     "one-node": "the cluster has only one node, which is its own majority",
     "even-sized": "the cluster has an even number of nodes, so half of them are no majority",
     "large-cluster": "the cluster has seven nodes or more",
     "datagrams": "messages between nodes overtake one another",
-    # These probes cover elections.
+    # The following situations are about elections.
     "election": "a leader is elected",
     "contested-election": "two nodes are candidates in the same term",
     "split-vote": "a candidate's election timeout passes without a leader, and it tries again",
@@ -40,7 +41,7 @@ COVERAGE_PROBES: dict[str, str] = {
     "vote-withheld": "a vote or pre-vote of a higher term is refused because the voter hears from a leader",
     "late-vote": "a vote or pre-vote arrives for an election that is over",
     "commit-while-nodes-down": "entries are committed by the last majority that is up",
-    # These probes cover leaders and the ways in which they lose their leadership.
+    # The following situations are about leaders, and how they lose their leadership.
     "two-leaders": "a leader is elected while an earlier one still leads elsewhere",
     "leader-deposed-by-term": "a leader sees a higher term and becomes a follower",
     "leader-lost-quorum": "a leader resigns because no majority responds to it",
@@ -64,7 +65,7 @@ COVERAGE_PROBES: dict[str, str] = {
     "earlier-term-overwritten": "an uncommitted entry that a majority had is removed (figure 8)",
     "write-at-old-leader": "a command reaches a deposed leader",
     "read-at-old-leader": "a read reaches a deposed leader",
-    # These probes cover membership changes.
+    # The following situations are about membership changes.
     "in-joint": "a node uses a joint configuration",
     "leader-leaves": "a leader uses a joint configuration that removes it",
     "leader-removed": "a leader that is no longer a voter resigns",
@@ -74,7 +75,7 @@ COVERAGE_PROBES: dict[str, str] = {
     "change-term-not-committed": "a change is refused because the leader has committed nothing in its term yet",
     "change-not-caught-up": "a change is given up because a future voter did not catch up",
     "change-leader-changed": "a leader loses its leadership during a change of the members",
-    # These probes cover log replication.
+    # The following situations are about log replication.
     "log-cut": "a follower removes the end of its log",
     "log-cut-deep": "a follower removes five entries or more at once",
     "cut-while-syncing": "the end of a log is removed while an earlier write is not durable yet",
@@ -85,7 +86,7 @@ COVERAGE_PROBES: dict[str, str] = {
     "window-full": "a leader has as many messages in flight to a follower as its limit allows",
     "full-message": "AppendEntries carry as many entries as the limit allows",
     "in-flight-lost": "a connection breaks while a leader has messages in flight on it",
-    # These probes cover snapshots.
+    # The following situations are about snapshots.
     "snapshot-taken": "a node has its own snapshot on its disk",
     "snapshot-installed": "a follower installs its leader's snapshot, and its log starts after that",
     "snapshot-keeps-suffix": "a follower installs a snapshot, and keeps the log after it",
@@ -103,7 +104,7 @@ COVERAGE_PROBES: dict[str, str] = {
     "segments-left": "a restart finds several segments of the log",
     "dies-in-recovery": "a process dies while it recovers from its disk",
     "applied-in-parts": "a node has committed more than it applies in one step",
-    # These probes cover delayed and duplicated messages.
+    # The following situations are about delayed and duplicated messages.
     "append-of-old-term": "AppendEntries of a leader of an earlier term arrive",
     "candidacy-of-old-term": "a request for a vote in an earlier term arrives",
     "append-repeated": "entries arrive that the log already has",
@@ -111,7 +112,7 @@ COVERAGE_PROBES: dict[str, str] = {
     "reply-to-old-leadership": "a reply to AppendEntries arrives at a node that no longer leads in that term",
     "reply-to-former-life": "a reply arrives to a request from before the node restarted",
     "message-of-former-life": "a message arrives whose sender has restarted since",
-    # These probes cover crashes, disk failures and restarts.
+    # The following situations are about crashes, disk failures and restarts.
     "restart": "a node restarts",
     "crash-while-candidate": "a node dies while it is a candidate, or asks for pre-votes",
     "crash-while-syncing": "a node dies during a write to its disk",
@@ -127,7 +128,7 @@ COVERAGE_PROBES: dict[str, str] = {
     "start-refused": "a node does not start because its log is damaged",
     "majority-down": "less than a majority of the processes is running",
     "all-down": "no process is running",
-    # These probes cover client requests.
+    # The following situations are about client requests.
     "redirected": "a client is redirected to the leader",
     "no-leader": "a client is told that no leader is known",
     "busy": "a client is refused because too much is uncommitted",
@@ -152,7 +153,7 @@ COVERAGE_PROBES: dict[str, str] = {
     "voter-restarts-in-lease": "a node restarts while a leader has a lease",
     "leader-hung-up": "a follower's connection to its leader breaks, and it starts an election sooner",
     "read-before-noop": "a read reaches a leader that has committed nothing in its term yet",
-    # These probes cover faults. A fault counts only if there is evidence that it took effect.
+    # The following entries count injected faults. A fault counts only if there is evidence that it took effect.
     "fault-partition": "a partition stops messages",
     "fault-clog": "messages are held and delivered at once",
     "fault-delay": "messages are slowed",
@@ -186,7 +187,10 @@ COVERAGE_PROBES: dict[str, str] = {
 
 
 class ProbeCoverageRow(msgspec.Struct, frozen=True):
-    """Holds one row of the coverage table: how many runs hit a probe, and how many hits there were in total."""
+    """One row of the coverage table, for one situation such as a split vote.
+
+    `runs` is the number of runs in which the situation occurred. `hits` is how often it occurred in total.
+    """
 
     name: str
     description: str = msgspec.field(name="says")
@@ -225,7 +229,7 @@ class Coverage(msgspec.Struct):
 
 
 def coverage_rows(coverage: Coverage) -> list[ProbeCoverageRow]:
-    """Returns one row for each probe, in the order of `COVERAGE_PROBES`, but with the probes that had no hit last."""
+    """Returns one table row for each situation in `COVERAGE_PROBES`. Situations that never occurred come last."""
     rows = [
         ProbeCoverageRow(name, description, coverage.runs_by_probe.get(name, 0), coverage.hits_by_probe.get(name, 0))
         for name, description in COVERAGE_PROBES.items()
@@ -234,7 +238,10 @@ def coverage_rows(coverage: Coverage) -> list[ProbeCoverageRow]:
 
 
 class CoverageCounter:
-    """Adds the situations and cluster states that one run reaches to a `Coverage`, while the run is in progress."""
+    """Records the test coverage of one run in a `Coverage` object.
+
+    It counts rare situations, such as a split vote, and the distinct states that the cluster reaches.
+    """
 
     __slots__ = ("_coverage", "_current_state", "_probes_hit")
 

@@ -1,6 +1,6 @@
-"""Detects coverage probe hits in the protocol events that nodes emit, such as elections, commits and snapshots.
+"""Measures test coverage by counting rare situations in the nodes' events, such as elections and commits.
 
-Each function runs after the step that emitted the event.
+Each function runs after the node has finished handling the input that caused the event.
 """
 
 from __future__ import annotations
@@ -14,7 +14,8 @@ from splitbrain.raftnode.replica import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDA
 EventFields = dict[str, Any]
 
 MIN_DEEP_TRUNCATION_ENTRIES = 5
-# The keys are the reasons in a node's `resigned` event. Any other reason means that the leader saw a higher term.
+# Maps the reason why a leader stepped down to the name of a coverage counter. If a reason is not listed here, the
+# leader stepped down because it saw a higher term.
 PROBES_BY_STEP_DOWN_REASON = {
     "no majority was heard": "leader-lost-quorum",
     "the own disk does not answer": "leader-slow-disk",
@@ -24,10 +25,10 @@ CHANGE_REJECTIONS_WITH_OWN_PROBE = ("not-caught-up", "leader-changed", "term-not
 
 
 def count_coverage_of_new_commit(cluster: TrackedCluster, core: Core, index: int) -> None:
-    """Counts the rare situations around a new commit, such as a retried request that is committed a second time.
+    """Updates the coverage counters after a commit, for example if a retried request was committed a second time.
 
-    Only entries that no other node has committed before are examined. When this runs, the node has already applied at
-    least some of them to its state machine.
+    Only entries that no other node has committed before are examined. The node has already applied at least some of
+    them to its state machine.
     """
     log, sessions = core.log, core.state.sessions
     index = min(index, log.last_index)
@@ -96,8 +97,8 @@ def _probe_log_truncation(cluster: TrackedCluster, node: TrackedNode, fields: Ev
     cluster.record_hit("log-cut")
     if last - first + 1 >= MIN_DEEP_TRUNCATION_ENTRIES:
         cluster.record_hit("log-cut-deep")
-    # `core.unsynced` lists the node's writes that are not durable yet, including this truncation. So a second item
-    # means that the log was truncated while an earlier write was still being synced.
+    # Check whether the log was truncated while an earlier disk write was still unsynced. The truncation itself is one
+    # item in `core.unsynced`, so an earlier write makes it at least two.
     if len(core.unsynced) > 1:
         cluster.record_hit("cut-while-syncing")
     for (index, _term), replicas in cluster.old_term_replicas.items():

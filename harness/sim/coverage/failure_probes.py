@@ -1,4 +1,4 @@
-"""Detects coverage probe hits in crashes, restarts, partitions and the failed attempts of clients."""
+"""Measures test coverage by counting rare situations in crashes, restarts, partitions and failed client requests."""
 
 from __future__ import annotations
 
@@ -12,7 +12,8 @@ from splitbrain.raftnode.replica import FOLLOWER, LEADER
 from splitbrain.raftnode.storage import Recovered
 
 MANY_ATTEMPTS_THRESHOLD = 3
-# A missing key (404) and a failed compare-and-set (409) are errors in HTTP, but they still answer the operation.
+# HTTP reports a missing key (404) and a failed compare-and-set (409) as errors, but both are valid results of an
+# operation.
 ANSWERING_ERROR_STATUSES = frozenset({404, 409})
 PROBES_BY_CLIENT_ERROR = {
     "not-leader": "redirected",
@@ -27,9 +28,9 @@ PROBES_BY_CLIENT_ERROR = {
 
 
 def count_coverage_of_node_crash(cluster: TrackedCluster, node: TrackedNode) -> None:
-    """Counts coverage hits for the situation in which a node has just crashed, such as "while it was the leader".
+    """Updates the coverage counters when a node crashes, for example to note that it was the leader.
 
-    This must run before the host discards the memory of the process.
+    Call this before the node's in-memory state is discarded.
     """
     record_hit, host = cluster.record_hit, node.host
     core, disk = host.core, host.disk
@@ -86,7 +87,11 @@ def count_coverage_of_node_restart(cluster: TrackedCluster, node: TrackedNode, r
 
 
 def count_coverage_of_partition(cluster: TrackedCluster) -> None:
-    """Counts coverage hits for a new partition, depending on which nodes still have two-way links to a majority."""
+    """Updates the coverage counters when a partition starts.
+
+    It counts one-way partitions, partitions that leave no majority connected, and those that put a leader in a
+    minority.
+    """
     peers = cluster.network.peers
     is_open = {
         (source, to): not (link.partition_count or link.clog_count)
@@ -107,7 +112,7 @@ def count_coverage_of_partition(cluster: TrackedCluster) -> None:
 
 
 def count_coverage_of_client_attempts(cluster: TrackedCluster, attempts: Sequence[OperationAttempt]) -> None:
-    """Counts coverage hits for the errors and retries of one completed client operation."""
+    """Updates the coverage counters with the errors and retries that one client operation went through."""
     is_outcome_unknown = False
     for attempt in attempts:
         if not attempt.error:
@@ -129,7 +134,6 @@ def _find_probe_for_error(attempt: OperationAttempt) -> str | None:
     if attempt.error != "timeout":
         return PROBES_BY_CLIENT_ERROR.get(attempt.error)
     if not attempt.status:
-        # No HTTP response arrived, so the client gave up waiting. In the cases below, the node itself responded with a
-        # timeout.
+        # There is no HTTP status, so the client itself gave up waiting. With a status, the node reported the timeout.
         return "patience-over"
     return "read-times-out" if attempt.definite else "unknown-told"

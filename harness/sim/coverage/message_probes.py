@@ -1,6 +1,6 @@
-"""Detects coverage probe hits in the Raft messages and client requests that arrive at a node.
+"""Measures test coverage by counting rare situations in the Raft messages and client requests that reach a node.
 
-Unless a docstring says otherwise, each function runs before the node's Raft core has handled the message.
+Unless its docstring says otherwise, each function runs before the node has handled the message.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ from splitbrain.raftnode.replica import CANDIDATE, LEADER, PRE_CANDIDATE, Core
 def count_coverage_of_stale_append(
     cluster: TrackedCluster, node: TrackedNode, core: Core, message: AppendEntries
 ) -> None:
-    """Counts a coverage hit if an AppendEntries has an old term, or if the process that sent it has since died.
+    """Updates the coverage counters if an AppendEntries has an old term, or if its sender has restarted since.
 
-    For speed, it is not called for every AppendEntries: only for the first of each term, and the first after any node
-    has restarted.
+    To save time, the caller skips most messages. It calls this function only when the term in the messages changes, or
+    after a node has restarted.
     """
     if message.term < core.term:
         cluster.record_hit("append-of-old-term")
@@ -59,7 +59,7 @@ def count_coverage_of_appended_entries(cluster: TrackedCluster, core: Core, mess
 
 
 def count_coverage_of_non_append_message(cluster: TrackedCluster, core: Core, message: Message) -> None:
-    """Counts coverage hits for an arriving Raft message other than AppendEntries and AppendReply."""
+    """Updates the coverage counters for an arriving Raft message other than AppendEntries and AppendReply."""
     if type(message) is RequestVote:
         if message.term < core.term and not message.pre:
             cluster.record_hit("candidacy-of-old-term")
@@ -92,7 +92,10 @@ def count_coverage_of_non_append_message(cluster: TrackedCluster, core: Core, me
 
 
 def count_coverage_of_append_reply(cluster: TrackedCluster, core: Core, reply: AppendReply) -> None:
-    """Counts coverage hits for an AppendReply that rejects, is stale, or arrives before the leader's first commit."""
+    """Updates the coverage counters for an unusual reply to AppendEntries.
+
+    A reply is unusual if it is a rejection, is outdated, or arrives before the leader's first commit in its term.
+    """
     if reply.term < core.term or (reply.term == core.term and core.role != LEADER):
         cluster.record_hit("reply-to-old-leadership")
         if 0 < reply.round < cluster.first_rounds[core.id]:
@@ -122,9 +125,10 @@ def _probe_append_rejection(cluster: TrackedCluster, core: Core, reply: AppendRe
 
 
 def _probe_old_term_entry_on_majority(cluster: TrackedCluster, core: Core, reply: AppendReply) -> None:
-    """Counts a coverage hit if this reply puts an uncommitted entry from an earlier term on a majority of nodes.
+    """Counts the situation from figure 8 of the Raft paper, for test coverage.
 
-    That is the situation in figure 8 of the Raft paper.
+    In that situation, a follower's reply shows that an uncommitted entry from an earlier term is now on a majority of
+    nodes.
     """
     match_indexes = {core.id: core.durable, **{peer: progress.match for peer, progress in core.progress.items()}}
     match_indexes[reply.follower] = max(match_indexes.get(reply.follower, 0), reply.match)
@@ -152,7 +156,7 @@ def _probe_vote_reply(cluster: TrackedCluster, core: Core, reply: VoteReply) -> 
 def count_coverage_of_rejected_votes(
     cluster: TrackedCluster, core: Core, event: Arrived, effects: list[Effect]
 ) -> None:
-    """Classifies why the node rejected vote requests. This function runs after the step that handled them."""
+    """Counts, for test coverage, why the node rejected vote requests. Call this after the node has handled them."""
     for effect in effects:
         if type(effect) is not Send or type(effect.message) is not VoteReply or effect.message.granted:
             continue

@@ -1,4 +1,4 @@
-"""Holds the state that coverage probes remember about the cluster and its nodes between two events."""
+"""Holds the facts about a simulated cluster and its nodes that are needed to measure test coverage."""
 
 from __future__ import annotations
 
@@ -13,17 +13,18 @@ from splitbrain.raftnode.replica import FOLLOWER
 
 @dataclass(slots=True)
 class TrackedNode:
-    """Holds what the probes remember about one node.
+    """Holds the facts about one simulated node that are needed to measure test coverage.
 
     Attributes:
-        announced_role: The role in the node's latest `role` event.
-        append_term: The term of the latest AppendEntries. It is reset to 0 to make the probe check the sender again.
-        append_round: The highest heartbeat round that has arrived in `append_term`.
+        announced_role: The Raft role that the node last reported.
+        append_term: The term of the latest AppendEntries that the node received. It is reset to 0 when any node
+        restarts, so that the next message is checked for coming from a dead process.
+        append_round: The highest heartbeat number that has arrived in `append_term`.
         append_commit: The highest commit index that has arrived in `append_term`.
-        term_at_crash: The term that the process had in memory when it last died.
-        last_index_at_crash: The last log index that the process had in memory when it last died.
-        configuration_index: The index in the node's latest `configured` event.
-        configuration_start_count: The host's start count at the time of that event.
+        term_at_crash: The node's in-memory term at its last crash.
+        last_index_at_crash: The node's in-memory last log index at its last crash.
+        configuration_index: The log index of the configuration that the node last reported.
+        configuration_start_count: How often the node had been started at the time of that report.
     """
 
     host: SimulatedHost
@@ -39,18 +40,18 @@ class TrackedNode:
 
 @dataclass(slots=True)
 class TrackedCluster:
-    """Holds what the probes remember about the whole cluster.
+    """Holds the facts about a whole simulated cluster that are needed to measure test coverage.
 
     Attributes:
-        first_rounds: For each node, the lowest heartbeat or election round since it started. A lower round
-            belongs to a process that has died.
-        last_transfer: The transferee and the term of the latest leadership transfer.
+        first_rounds: For each node, the first heartbeat or election number that it has used since its last start. A
+        message with a lower number was sent before the restart.
+        last_transfer: The target node and the term of the latest leadership transfer.
         commit: The highest index that any node has committed.
-        commit_digest: The log digest at that index.
+        commit_digest: The hash of the log up to that index.
         committed_sequences: For each client session, the sequence number of its latest committed request.
         former_learners: All nodes that have been learners at some time.
-        old_term_replicas: The nodes that store each (index, term) that was on a majority while it was uncommitted and
-            older than the leader's term, as in the paper's figure 8.
+        old_term_replicas: Tracks uncommitted entries from an earlier term that have reached a majority (figure 8 of the
+        Raft paper). Maps each entry's (index, term) to the nodes that store it.
     """
 
     record_hit: Callable[[str], None]
@@ -73,7 +74,7 @@ class TrackedCluster:
     old_term_replicas: dict[tuple[int, int], list[str]] = field(default_factory=dict)
 
     def record_abstract_state(self) -> None:
-        """Records a hash of how the roles, terms and logs of the nodes compare, once all nodes have started."""
+        """Records a hash of the cluster's current state for test coverage, once all nodes have started."""
         if not self.have_all_nodes_started:
             self.have_all_nodes_started = all(host.start_count for host in self.hosts.values())
         if self.have_all_nodes_started:

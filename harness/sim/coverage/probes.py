@@ -1,7 +1,8 @@
-"""Attaches the coverage probes, which count rare situations, to a simulated cluster and its hosts.
+"""Connects the test coverage counters (called probes) to a simulated cluster and its nodes.
 
-Probes only observe, so a run behaves the same with and without them. Each message costs a few comparisons. The
-cluster's state is hashed again only when a role, a term, the set of running nodes, or a partition changes.
+The counters only observe, so a run behaves the same with and without them. They are also cheap: each message costs a
+few comparisons. The cluster's state is hashed only when a role, a term, a partition or the set of running nodes
+changes.
 """
 
 from __future__ import annotations
@@ -25,14 +26,14 @@ from splitbrain.raftnode.replica import FOLLOWER, LEADER, LIFE
 from splitbrain.raftnode.storage import Recovered
 
 MIN_LARGE_CLUSTER_NODES = 7
-# These fault types change which nodes can communicate, so the cluster's state is hashed again after them.
-# Crashes and restarts are not listed, because the host reports those itself.
+# These fault types change which nodes can communicate, so the cluster's new state is recorded for test coverage.
+# Crashes and restarts are not listed, because they have their own callbacks.
 STATE_CHANGING_FAULT_TYPES = ("partition", "clog", "pause")
 
 
 @dataclass(slots=True)
 class NodeProbes:
-    """Runs the coverage probes of one host. It implements `HostCoverageProbe`."""
+    """Watches one simulated node, and counts the rare situations that it reaches, for test coverage."""
 
     cluster: TrackedCluster
     node: TrackedNode
@@ -42,11 +43,10 @@ class NodeProbes:
     wants_next_step: bool = False
 
     def on_arrival(self, event: Arrived) -> None:
-        """Counts coverage hits for arriving messages and requests, before the node handles them.
+        """Updates the coverage counters for arriving messages and requests, before the node handles them.
 
-        Most messages are routine AppendEntries and AppendReply messages. To keep the simulation fast, a few inline
-        comparisons recognize those, and the functions in `message_probes` are called only if a rare situation is
-        possible.
+        To keep the simulation fast, routine AppendEntries messages and their replies are filtered out here with a few
+        comparisons. The slower functions in `message_probes` examine the rest.
         """
         core, cluster, node = self.host.core, self.cluster, self.node
         for message in event.messages:
@@ -69,8 +69,8 @@ class NodeProbes:
                     message_probes.count_coverage_of_append_reply(cluster, core, message)
             else:
                 if type(message) is RequestVote:
-                    # Whether the node rejects this vote request is known only after it has handled the request. So ask
-                    # the host to call `on_step` then.
+                    # Rejected votes are counted too, but the node has not decided on this request yet. So ask to be
+                    # called back once it has.
                     self.wants_next_step = True
                 message_probes.count_coverage_of_non_append_message(cluster, core, message)
         if event.requests and core.role == LEADER:
@@ -120,7 +120,7 @@ class CoverageListener:
     """Receives the events of a simulated cluster. This base class ignores them, and is used when coverage is off."""
 
     def record_hit(self, probe: str) -> None:
-        """Counts one occurrence of the rare situation with this name. The cluster calls this for those it detects."""
+        """Adds one to the coverage counter named `probe`."""
 
     def on_protocol_event(self, host: SimulatedHost, kind: str, fields: dict[str, Any]) -> None:
         """Handles a protocol event that a node has emitted."""
@@ -136,7 +136,7 @@ class CoverageListener:
 
 
 class ClusterProbes(CoverageListener):
-    """Attaches probes to all hosts of one cluster, and counts their hits in a `Coverage`."""
+    """Measures the test coverage of one simulated cluster, and adds the counts to a `Coverage` object."""
 
     def __init__(
         self, coverage: Coverage, hosts: Mapping[str, SimulatedHost], network: SimulatedNetwork, conditions: Conditions

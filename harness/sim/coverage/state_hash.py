@@ -1,8 +1,11 @@
-"""Hashes the abstract state of a cluster, which ignores the names of nodes and the absolute terms and indexes.
+"""Hashes the state of a cluster in a simplified form, so that the distinct states of a run can be counted.
 
-Two moments have the same abstract state if the nodes' roles, terms and logs relate to each other in the same way
-(Gulcan et al., "Model-guided fuzzing of distributed systems", 2025; Meng et al., "Greybox fuzzing of distributed
-systems", 2023). The coverage table counts these states, but they do not guide the search.
+This "abstract state" ignores node names and absolute terms and indexes. It keeps only how the nodes relate, for example
+"one leader, and a follower that is one entry behind". The count is reported as test coverage, but does not influence
+which tests are run.
+
+See Gulcan et al., "Model-guided fuzzing of distributed systems", 2025, and Meng et al., "Greybox fuzzing of distributed
+systems", 2023.
 """
 
 from __future__ import annotations
@@ -12,9 +15,11 @@ from collections.abc import Iterable
 from splitbrain.harness.sim.env.host import SimulatedHost
 from splitbrain.raftnode.replica import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE
 
-# For hashing, each node's state is packed into 13 bits. The highest 3 bits hold its role, or 0 if it is down. Then come
-# three 2-bit fields for how far its term, its last entry's term and its last index lag behind the most advanced node:
-# 0, 1, or 2 for "2 or more". The lowest 4 bits are flags.
+# For hashing, each node's state is packed into 13 bits. From the highest to the lowest, they hold:
+# - 3 bits for the node's role, or 0 if the node is down.
+# - 2 bits each for its term, its last entry's term and its last index. Each field says how far the node lags behind the
+#   most advanced node: 0, 1, or "2 or more".
+# - 4 bits of flags.
 ROLE_BITS = {FOLLOWER: 1 << 10, PRE_CANDIDATE: 2 << 10, CANDIDATE: 3 << 10, LEADER: 4 << 10}
 TERM_LAG_SHIFT = 8
 LAST_TERM_LAG_SHIFT = 6
@@ -31,10 +36,11 @@ HASH_MODULUS = (1 << 61) - 1
 
 
 def hash_abstract_state(hosts: Iterable[SimulatedHost], commit: int, commit_digest: bytes) -> int:
-    """Returns the hash of the cluster's abstract state. Every host must have been started at least once.
+    """Returns a hash of the nodes' roles, and of how far their terms and logs lag behind each other.
 
-    `commit` is the highest index that any node has committed, and `commit_digest` is the log digest at that index. For
-    a node that is down, only the durable part of its log counts.
+    Every node must have been started at least once. `commit` is the highest index that any node has committed, and
+    `commit_digest` is the hash of the log up to that index. For a node that is down, only the durable part of its log
+    counts.
     """
     positions = []
     for host in hosts:

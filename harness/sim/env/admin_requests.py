@@ -112,9 +112,9 @@ def _restore_full_membership(ctx: SimulatedFaultContext, membership_change_count
     if leader is not None:
         core, node_ids = leader.core, ctx.network.node_ids
         all_nodes_vote = set(core.configuration.voters) == set(node_ids) and not core.configuration.old
-        # Even if all nodes are voters now, an earlier request may still change that. The leader may be waiting for a
-        # new node to catch up, or may not have handled the request yet, for example because it is paused. So stop only
-        # once the leader has nothing pending.
+        # Keep retrying until the leader has no pending requests, even if all nodes are voters now. An earlier
+        # membership change could still take effect, for example if the leader is paused or is waiting for a new node to
+        # catch up.
         is_idle = core.changing is None and not leader.pause_count and not leader.pending_requests.new_requests
         if all_nodes_vote and is_idle and core.configured_at <= core.commit:
             return

@@ -1,7 +1,10 @@
 """Simulates clients, which send each operation over the network and retry it just as real clients do.
 
-A client runs next to its home node, and is on that node's side of any partition. Which requests it sends, to which
-nodes and how often is decided in `harness/adapters/builtin/operation_http_requests.py`, which real clients use too.
+Each client is located at one node, which the code calls its home node. In a partition, the client is on that node's
+side.
+
+Simulated and real clients share their request and retry logic, which is in
+`harness/adapters/builtin/operation_http_requests.py`.
 """
 
 from __future__ import annotations
@@ -78,7 +81,10 @@ class SimulatedClient:
         self._advance_operation(None)
 
     def break_connection(self, home_node: str, node: str, host: SimulatedHost) -> bool:
-        """Fails the client's current request if it goes from `home_node` to `node`. Returns True in that case."""
+        """Fails the client's current request if it uses a connection that has just broken. Returns whether it did.
+
+        The broken connection leads to `node`, from the clients that are located at `home_node`.
+        """
         if not self._attempt_token or (home_node, node) != (self._home_node, self._attempt_node):
             return False
         host.abandon_request(self._attempt_token)
@@ -86,7 +92,10 @@ class SimulatedClient:
         return True
 
     def _advance_operation(self, attempt_result: Got | None, _unused: Any = None) -> None:
-        """Passes the last result to the retry plan, then sends the next attempt, pauses, or completes the operation."""
+        """Decides what to do next for the current operation: send a request, wait before a retry, or finish.
+
+        `attempt_result` is the outcome of the previous request, or None at the start and after a wait.
+        """
         context = self._context
         scheduler = context.scheduler
         self._attempt_token = 0
@@ -137,13 +146,10 @@ class SimulatedClient:
             self._advance_operation(Got(self._attempt_node, error=CONNECTION_LOST_ERROR))
 
     def _schedule_attempt_timer(self) -> None:
-        """Makes sure that a timer fires no later than the deadline of the current attempt, to detect its timeout.
-
-        Timers are not cancelled when a response arrives, so the timer of a previous attempt may still be pending. If
-        that timer is due by the new deadline, no second one is scheduled. When it fires too early for the current
-        attempt, `_handle_attempt_timer` calls this method again.
-        """
+        """Makes sure that a timer fires by the deadline of the current request, so that a timeout is detected."""
         deadline_ns = self._attempt_deadline_ns
+        # Timers are never cancelled, so an earlier request's timer may still be pending. Reuse that timer if it fires
+        # by the new deadline. If it fires too early, `_handle_attempt_timer` schedules another.
         if not self._timer_ns or deadline_ns < self._timer_ns:
             self._timer_ns = deadline_ns
             self._context.scheduler.call_at(deadline_ns, self._handle_attempt_timer, deadline_ns)

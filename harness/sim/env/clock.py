@@ -11,11 +11,10 @@ from splitbrain.raftnode.replica import NEVER
 
 
 class SimulatedClock:
-    """A host's monotonic clock, which runs at its own rate and can jump ahead or freeze, but never goes back.
+    """A node's monotonic clock, which runs at its own rate and can jump ahead or freeze.
 
-    Backward jumps are left out on purpose, because a real monotonic clock never makes them. They would cause false
-    alarms. For example, a leader must step down if a disk write takes too long, and would do so too late after its
-    clock had gone back.
+    The clock never goes back, because a real monotonic clock never does. Simulating that would make correct nodes look
+    buggy. For example, a leader with a hung disk must step down after a timeout, and would miss that deadline.
     """
 
     __slots__ = ("_anchor_global_ns", "_anchor_local_ns", "_base_rate", "_rate", "_skewed_rates", "scheduler")

@@ -1,7 +1,9 @@
 """Defines the parameters of the simulated network, disks, clocks and nodes, which apply even without any fault.
 
-Every number is an input, so that it can be chosen at random for each seed, and reset to its default when a failure is
-minimized. All times are in nanoseconds. The field names carry no unit, because they are keys of stored scenarios.
+These are parameters rather than constants, so that each seed can choose them at random. When a failure is shrunk, they
+can be reset to their defaults.
+
+All times are in nanoseconds. The fields have no `_ns` suffix, because saved scenario files depend on their names.
 """
 
 from __future__ import annotations
@@ -53,13 +55,15 @@ class DiskConditions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class HostConditions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Describes the machine of every node.
+    """Describes the simulated machine that each node runs on.
 
     Attributes:
-        turn: The CPU time of one event loop iteration. The next iteration handles all inputs that arrive meanwhile.
+        turn: The CPU time that one iteration of a node's event loop takes. Inputs that arrive meanwhile are handled in
+        the next iteration.
         start: The time from the start of a process until it accepts connections.
-        drift_ppm: The largest deviation of a host's clock rate from global time, in parts per million.
-        incarnations: Whether each data directory has a unique id, as the directories of real nodes do.
+        drift_ppm: The most that a node's clock may run fast or slow, in parts per million.
+        incarnations: Whether each new data directory gets a unique id, as on real nodes. The id lets other nodes notice
+        that a disk was wiped.
     """
 
     turn: int = 20 * MICROSECOND
@@ -69,14 +73,15 @@ class HostConditions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Conditions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Holds the environment parameters of a simulated run: its Raft settings, network, disks and hosts.
+    """Holds the environment parameters of a simulated run: its Raft settings, network, disks and machines.
 
     Attributes:
-        founders: The number of nodes in the initial configuration; the others wait to be added. 0 means all nodes.
-        own_limits: Separate limits for each node, in node order. If this is empty, all nodes use `limits`.
-        by_turns: Whether a node takes the next item of `own_limits` at each restart, as if an operator had changed
-            its options.
-        lost_disks: The number of nodes that lose their disks after the run (see
+        limits: The Raft settings, such as timeouts.
+        founders: The number of nodes in the initial cluster. The other nodes wait to be added. 0 means all nodes.
+        own_limits: Separate Raft settings for each node, in node order. If this is empty, all nodes use `limits`.
+        by_turns: Whether a node switches to the next item of `own_limits` at each restart, as if an operator had
+        reconfigured it.
+        lost_disks: How many nodes lose their disks at the end of the run (see
         `harness/sim/simulate_majority_disk_loss.py`).
     """
 
@@ -90,7 +95,10 @@ class Conditions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     lost_disks: int = 0
 
     def limits_for_node(self, node_index: int) -> tuple[Limits, ...]:
-        """Returns the Raft settings of one node. If there are several sets, each restart switches to the next."""
+        """Returns the Raft settings that a node cycles through, switching to the next item at each restart.
+
+        The result has a single item unless `by_turns` is set.
+        """
         if not self.own_limits:
             return (self.limits,)
         if self.by_turns:

@@ -26,7 +26,7 @@ from splitbrain.raftnode.storage import is_segment, is_snapshot
 MIN_RECONNECT_DELAY_NS = 20 * MILLISECOND
 MAX_RECONNECT_DELAY_NS = 200 * MILLISECOND
 # A fault can kill a node while it is starting up and reading its data from disk. The node dies after a random number of
-# disk operations, up to this limit. Few startups need more operations, so the kill can hit any stage of one.
+# disk operations, up to this limit. Most startups need fewer operations, so the kill can come at any stage.
 MAX_RECOVERY_DISK_OPERATIONS = 20
 
 
@@ -37,14 +37,15 @@ class SimulatedFaultContext:
     Attributes:
         startup_ns: The time from the start of a process until it accepts connections.
         down_reasons: For each node, the ids of the faults that keep its process down.
-        on_death_during_recovery: A callback for coverage, which runs when a process dies while it recovers.
-        pending_crashes: For each node, the fault that most recently planned a crash in the middle of a step.
-        disk_fault_kinds: For each node, the kinds of the disk faults that are active on it.
-        failover_seconds: The failover times that compound faults have measured.
+        on_death_during_recovery: Called when a process dies during its startup, so that test coverage can count this.
+        pending_crashes: For each node, the latest fault that plans to crash it while it handles an input.
+        disk_fault_kinds: For each node, the kinds of its active disk faults.
+        failover_seconds: The failover times that multi-step faults have measured.
         starting_since_ns: For each node that is starting, the time at which its process was launched.
-        membership_change_count: How many membership changes faults have requested.
-        power_cut_rngs: For each node, the random stream that decides which unsynced data survives a power cut.
-        builds: For each node, the builds that it cycles through under the tested build and under the other build.
+        membership_change_count: The number of membership changes that faults have requested.
+        power_cut_rngs: For each node, the random generator that decides which unsynced data survives a power cut.
+        builds: Each node's builds for two versions of the store: the version under test, and the version that upgrade
+        and downgrade faults switch to.
     """
 
     scheduler: SimulationScheduler
@@ -77,12 +78,12 @@ class SimulatedFaultContext:
 
 @dataclass(slots=True)
 class SimulatedFault:
-    """Holds an injected fault with its resolved targets.
+    """Holds an injected fault, and the nodes and links that it affects.
 
     Attributes:
-        saved_state: What the fault needs to heal and to show that it took effect. It has entries only for targets
-            that the fault really acted on, so a node that was already down is missing.
-        is_suspended: Whether a flapping fault is currently in its inactive period.
+        saved_state: Data that is needed later, to undo the fault and to report its effect. Only targets that the fault
+        really changed have an entry. For example, a node that was already down has none.
+        is_suspended: Whether a fault that switches on and off repeatedly is currently off.
     """
 
     fault: Fault
@@ -98,7 +99,10 @@ class SimulatedFault:
 
 
 def break_peer_connection(ctx: SimulatedFaultContext, source: str, to: str) -> None:
-    """Notifies `source` that its connection to `to` is broken. A TCP-like link also drops messages and reconnects."""
+    """Breaks the connection from node `source` to node `to`, and notifies `source`.
+
+    If the link simulates TCP, its messages in flight are lost, and an attempt to reconnect is scheduled.
+    """
     link = ctx.network.peers[source][to]
     if link.is_disconnected:
         return
@@ -200,7 +204,8 @@ def replace_disk(ctx: SimulatedFaultContext, node: str) -> None:
 def list_corruptible_files(files: SimulatedFiles) -> list[tuple[str, int]]:
     """Returns (path, size) for the log and snapshot files that a fault may corrupt.
 
-    A correct node detects any flipped bit within the first `size` bytes of the file.
+    A fault may flip bits only in the first `size` bytes of a file, because a correct node is sure to detect damage
+    there.
     """
     names = files.names(DATA_DIRECTORY)
     segments = [f"{DATA_DIRECTORY}/{name}" for name in names if is_segment(name)]

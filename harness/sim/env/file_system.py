@@ -1,34 +1,19 @@
 """Simulates a file system in memory that loses unsynced data at a power cut. It implements `raftnode.files.Files`.
 
-**The model.** A file consists of its durable bytes and the appends and truncations since its last completed sync. A
-directory consists of its durable names and the creations, renames and removals since its last sync. Reads see all
-changes, as they do through a page cache, and killing the process loses none of them.
+Reads see all changes, as they do through a page cache. Killing the process loses nothing. At a power cut:
 
-At a power cut, each unsynced write independently survives, vanishes, leaves only zeros, or is torn. Any subset can
-survive, so writes can reach the disk in any order. Each sector of a torn write holds the new bytes, the old bytes or
-zeros. A sector is written atomically, so the bytes next to an append are safe (SQLite calls this "powersafe
-overwrite"). Each unsynced name independently survives or vanishes. As in POSIX, syncing a file does not sync its name,
-although most real file systems are more forgiving.
+- Each unsynced write independently survives, vanishes, turns into zeros, or is torn.
+- Each unsynced creation, rename or removal of a file survives or vanishes. As in POSIX, syncing a file does not sync
+  its directory entry, although most real file systems are more forgiving.
 
-**A sync takes time.** Calling `sync` only marks the file. The host calls `complete_sync` after a random delay, and a
-power cut before that call finds the data still unsynced. The caller is a single thread that blocks in the sync, so any
-further operation first completes the pending sync. A sequence such as "write, sync, rename, sync the directory"
-therefore keeps its order, and only its last sync can be interrupted.
+A correct node handles disk faults as follows:
 
-**What Raft must survive.** Figure 2 of the paper requires term, vote and log to be on stable storage *before* a node
-responds. No other node can depend on data that a power cut loses, so Raft must survive everything above. A node that
-refuses to start after nothing but crashes violates the invariant `recovery`.
-
-After a failed sync or on a full disk, the node must stop, and the majority continues without it. The pages of a failed
-sync are marked clean and never written ("fsyncgate"), so a retried sync succeeds and proves nothing.
-
-Bit rot and read errors cost one replica. A node that finds its log corrupted must not start, because truncating a log
-in the middle would take back votes and entries that other nodes have counted. Such a node stays down for the rest of
-the run, and a node that starts anyway violates the invariant `rot-noticed`. This applies only to corruption before the
-last record (see `settled_size`), because corruption in the last record looks like a torn write.
-
-**What Raft cannot survive** is a disk that acknowledges a sync and then loses the data (`ignores_syncs`). One such disk
-is enough, because its copy may complete a majority. That fault is a control, whose violation is expected.
+- After a power cut, it recovers. Raft syncs its term, vote and log before it responds, so no other node depends on the
+  lost data. A node that refuses to start violates the invariant `recovery`.
+- After a failed sync or on a full disk, it stops. Retrying the sync would falsely succeed, because the unwritten pages
+  are marked clean ("fsyncgate").
+- If its log is corrupted before the last record, it refuses to start. Truncating the log would discard votes and
+  entries that other nodes rely on. A node that starts anyway violates the invariant `rot-noticed`.
 
 The model follows FoundationDB's AsyncFileNonDurable, TigerBeetle's testing/storage.zig and turmoil-fs.
 """
@@ -78,7 +63,11 @@ def _apply_write(content: bytearray, offset: int, data: bytes | None) -> None:
 
 
 def _apply_torn_write(content: bytearray, offset: int, data: bytes, rng: Random, sector_bytes: int) -> None:
-    """Gives each sector of a write the new bytes (50 %), zeros (25 %), or leaves it unchanged (25 %)."""
+    """Applies a write that a power cut has interrupted.
+
+    Each sector independently ends up with the new bytes (50 %), with zeros (25 %) or with its old bytes (25 %). Bytes
+    outside the written range are never damaged, which SQLite calls "powersafe overwrite".
+    """
     start, end = offset, offset + len(data)
     while start < end:
         stop = min(end, (start // sector_bytes + 1) * sector_bytes)
@@ -98,8 +87,9 @@ class _SimulatedInode:
         cached: The bytes that reads see.
         durable: The bytes that are on the disk.
         pending: The unsynced writes in order, as (offset, data). A truncation has None as its data.
-        settled_size: The durable size before the last sync that made the file longer.
-        has_lost_writes: Whether a sync has failed, so that the cache shows data that will never reach the disk.
+        settled_size: The offset at which the most recently synced append starts. Faults corrupt the log only before
+        this offset.
+        has_lost_writes: Whether a sync has failed. The cache then shows data that will never reach the disk.
     """
 
     cached: bytearray = field(default_factory=bytearray)
@@ -222,13 +212,15 @@ def _file_not_found_error(path: str) -> FileNotFoundError:
 
 
 class SimulatedFiles:
-    """Simulates the file system of one host. Faults are injected by setting attributes, which are all off at first.
+    """Simulates the file system of one machine. Faults are injected by setting attributes.
 
     Attributes:
-        syncs_instantly: Whether a sync completes without `complete_sync`. It becomes True when the process dies.
+        syncs_instantly: Whether a sync completes at once. Otherwise the data stays unsynced until the simulator calls
+        `complete_sync` after a random delay. This is reset to True when the process dies.
         operations_until_power_cut: How many more operations succeed before one raises PowerCut. None means no limit.
-        next_sync_fails: Whether the next sync of a file or directory raises EIO and loses the data that it covers.
-        ignores_syncs: Whether syncs report success without making anything durable. Raft cannot survive this.
+        next_sync_fails: Whether the next sync of a file or directory raises EIO and loses the unsynced data.
+        ignores_syncs: Whether syncs report success without making anything durable. Even one such disk can make Raft
+        lose committed data, so a violation is expected.
         free_bytes: The remaining space. A longer append writes as much as fits, then raises ENOSPC.
         failed_syncs: How many syncs have raised EIO.
         failed_writes: How many appends have raised ENOSPC.
@@ -255,14 +247,11 @@ class SimulatedFiles:
     # --- Methods for the host and for faults ---
 
     def on_process_killed(self) -> None:
-        """Closes all handles and releases all locks, as SIGKILL does. The page cache stays, so no data is lost.
-
-        The model is more forgiving than Linux in one way: a file whose sync has failed is reread from the disk. On
-        Linux the lost pages would stay readable, and the restarted process would take them for durable. No program can
-        detect that (Rebello et al., "Can applications recover from fsync failures?", ATC 2020), so such a machine must
-        be rebooted.
-        """
+        """Closes all handles and releases all locks, as SIGKILL does. The page cache stays, so no data is lost."""
         self._clear_process_state()
+        # If a sync has failed, drop the cached data that never reached the disk. This is more forgiving than Linux,
+        # where a restarted process would read that data and assume that it is durable. No program can detect this, so a
+        # real machine needs a reboot (Rebello et al., "Can applications recover from fsync failures?", ATC 2020).
         for directory in self._directories.values():
             directory.drop_caches_of_failed_syncs()
 
@@ -294,11 +283,10 @@ class SimulatedFiles:
         self._sync_in_progress = None
 
     def settled_size(self, path: str) -> int:
-        """Returns the size that the file had before its most recently synced append.
+        """Returns the offset at which the file's most recently synced append starts.
 
-        In the write-ahead log, this is where the last record starts, because each sync adds one record. That matters
-        for faults that corrupt the log. A node must detect damage before this offset. But it cannot tell damage in the
-        last record from a write that a crash interrupted.
+        In the write-ahead log, this is the start of the last record. Faults corrupt the log only before this offset,
+        because a node cannot tell a corrupt last record from a write that a crash interrupted.
         """
         return self._find_file(path).settled_size
 

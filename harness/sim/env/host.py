@@ -1,13 +1,12 @@
-"""Simulates the host of one Raft node: its process, event loop, storage and clock. It makes no decisions about Raft.
+"""Simulates the machine that runs one Raft node: its process, event loop, storage and clock.
 
-The host follows the same rules as the real server (`raftnode/server.py`):
+The Raft logic, storage, recovery and request parsing are the real node's code. The simulated event loop follows the
+same rules as the real server (`raftnode/server.py`):
 
-- One iteration of the event loop handles all inputs that arrived while the CPU was busy.
-- A message or response leaves only when the disk write (`Persist`) named by its `after` field is durable.
-- The disk handles all queued `Persist` requests with one write and one sync.
+- One iteration handles all inputs that arrived while the CPU was busy.
+- A message or response that depends on a disk write is held back until that write is durable.
+- All queued log changes go to the disk with one write and one sync.
 - A failed sync stops the node.
-
-Storage, recovery and request parsing are the node's own code.
 """
 
 from __future__ import annotations
@@ -58,10 +57,10 @@ NODE_CODE_ERRORS = (Exception, SystemExit)
 
 
 class StepObserver:
-    """Receives a callback for every step of every host. A subclass may raise InvariantViolation to end the run.
+    """Gets a callback whenever a simulated node handles an input (a "step"), sends, syncs, crashes or restarts.
 
-    This base class checks nothing. As on a real cluster, only the nodes' event logs can then reveal a violation.
-    `harness/sim/invariants/step_checks.py` has the subclass that checks Raft's invariants.
+    This base class does nothing. The subclass in `harness/sim/invariants/step_checks.py` checks Raft's invariants, and
+    raises InvariantViolation to end the run.
     """
 
     def on_step(self, host: SimulatedHost, event: Event, effects: list[Effect]) -> None:
@@ -96,12 +95,13 @@ class NodeCodeError(Exception):
 
 
 class HostCoverageProbe(Protocol):
-    """Records the coverage of one host without affecting it. `harness/sim/coverage/` has the implementation.
+    """The callbacks that measure the test coverage of one simulated node. They must not affect the node.
 
-    For speed, the host calls `on_step` only if the node's term or role differs from the probe's, or if the probe has
-    set `wants_next_step`.
+    `harness/sim/coverage/` has the implementation.
     """
 
+    # `term` and `role` hold the node's Raft term and role as last seen. For speed, `on_step` is called only if one of
+    # them has changed, or if `wants_next_step` is set.
     term: int
     role: str
     wants_next_step: bool
@@ -146,20 +146,21 @@ class SimulatedFailpoint:
 
 
 class SimulatedHost:
-    """Holds the process and the machine of one node.
+    """Simulates the process and the machine of one node.
 
     Attributes:
         up: Whether the process exists. A paused process is up.
         builds: The builds that the node cycles through, one for each start.
-        epoch: A counter that rises when the process starts or dies. Scheduled events carry it, so that events for an
-            earlier process are ignored.
+        epoch: A counter that rises when the process starts or dies. Scheduled events carry it, so that events for a
+        dead process are ignored.
         start_count: How often the node has started on its current disk.
         pause_count: How many faults currently keep the process paused.
         cpu_time_ns: How long one iteration of the event loop takes. A slow-CPU fault raises it.
-        effects_until_crash: How many more effects the host carries out before it crashes; -1 if no crash is planned.
+        effects_until_crash: How many more actions, such as sends or disk writes, the node performs before a planned
+        crash. It is -1 if no crash is planned.
         has_bit_rot: Whether a fault has flipped a bit in the node's durable data.
-        persisted: The number of the last persist that the Raft core knows to be durable.
-        deferred_effects: The messages and responses that wait for the disk, by the number of their persist.
+        persisted: The sequence number of the last disk write that the node knows to be durable.
+        deferred_effects: Maps the sequence number of a disk write to the messages and responses that wait for it.
     """
 
     __slots__ = (
@@ -281,7 +282,11 @@ class SimulatedHost:
         _run_loop_iteration(self, self.epoch)
 
     def end_process(self, *, power_cut: bool) -> None:
-        """Ends the process without touching its files. After a power cut, no kernel is left to close connections."""
+        """Ends the node's process, and leaves its files untouched.
+
+        Clients normally see their connections close. With `power_cut` they do not, because a machine without power
+        sends nothing.
+        """
         self.up = False
         self.pause_count = 0
         self.epoch += 1
@@ -442,8 +447,8 @@ def _process_all_inputs(host: SimulatedHost, local_now_ns: int) -> None:
     The process may die in any of these steps. Its input queues are then empty, so the remaining steps do nothing.
     """
     host.has_other_inputs = False
-    # Look for expired requests only if the host's timer has just fired, because no deadline can have passed otherwise.
-    # Firing resets `timer_local_ns` to NEVER.
+    # Request deadlines can only have passed if the timer has just fired, so skip the search otherwise. A timer that has
+    # fired leaves `timer_local_ns` set to NEVER.
     if host.timer_local_ns == NEVER:
         _call_node_code(host, host.pending_requests.expire_requests, local_now_ns)
     if host.disk.last_durable_persist > host.persisted:
@@ -471,9 +476,9 @@ def _process_all_inputs(host: SimulatedHost, local_now_ns: int) -> None:
 
 
 def _run_raft_step(host: SimulatedHost, event: Event, local_now_ns: int) -> None:
-    """Passes one event to the Raft core, and performs the resulting sends and disk writes in order.
+    """Passes one event to the node's Raft code, and performs the resulting sends and disk writes in order.
 
-    A fault may crash the node between two of them.
+    A fault may crash the node after only some of these have been performed.
     """
     core, probe = host.core, host.probe
     effects = _call_node_code(host, step, core, event, local_now_ns)
@@ -583,9 +588,10 @@ def _finish_disk_write(host: SimulatedHost, epoch: int) -> None:
 
 
 def _try_fire_failpoint(host: SimulatedHost, reached_points: Sequence[str]) -> bool:
-    """Counts a visit to the armed failpoint, if it is in `reached_points`, and fires it after enough visits.
+    """Triggers the node's pending failpoint if the node has now reached it often enough.
 
-    Returns whether the failpoint has stopped the process.
+    `reached_points` names the places in the code that the node is passing. Returns whether the failpoint was triggered,
+    which pauses or stops the process.
     """
     failpoint = host.failpoint
     if failpoint is None or failpoint.point not in reached_points:
@@ -634,7 +640,10 @@ def reschedule_timer(host: SimulatedHost) -> None:
 
 
 def _fire_timer(host: SimulatedHost, timer_id: tuple[int, int]) -> None:
-    """Wakes the host, unless this timer belongs to an earlier process or was replaced by an earlier deadline."""
+    """Runs the node's event loop when its timer expires.
+
+    The timer is ignored if the process has died since it was set, or if another timer has replaced it.
+    """
     if timer_id == (host.epoch, host.timer_local_ns):
         host.timer_local_ns = NEVER
         wake_event_loop(host)

@@ -1,20 +1,16 @@
-"""Simulates the network between hosts and clients: delay, loss, duplication, partitions and broken connections.
+"""Simulates the network between nodes and clients: delay, loss, duplication, partitions and broken connections.
 
-A link is directed, and connects two locations. A location is a node together with the clients that run next to it.
+Each link carries messages in one direction, and has one of two modes. Raft must survive both (paper section 5.1).
 
-A link has one of two modes. By default it is a stream, because the real transport is TCP. A stream keeps messages in
-order, and loses them only when the connection breaks, which the sender notices. In datagram mode each message is
-independent: it can be lost, duplicated, overtaken, or delivered much later to a node that has restarted. Raft must
-survive all of this (paper section 5.1), so a run may draw either mode.
+- A stream, the default, behaves like TCP. It keeps messages in order, and loses them only if the connection breaks.
+- In datagram mode, any message can be lost, duplicated, reordered, or delivered much later.
 
-A partitioned link drops datagrams. A partitioned stream buffers its messages, as TCP retransmits them until they are
-acknowledged. Between two nodes, the connection breaks when a message has waited as long as a real node would wait
-(`raftnode/peers.py`), and the buffered messages are lost. The sender then reconnects with the backoff of a real node,
-and all messages that it sends before it succeeds are lost.
+During a partition, datagrams are dropped. A stream buffers its messages instead, because TCP would retransmit them.
+Between two nodes, the connection breaks after the same timeout as on real nodes (`raftnode/peers.py`). The buffered
+messages are then lost, and so are new ones until the sender has reconnected.
 
-A stalled link (the fault `clog`) buffers all messages and delivers them at once after the heal, like a middlebox that
-has already acknowledged them. A partition with the parameter `hold` does the same. Such old messages are the best way
-to expose a node that acts on outdated information.
+The `clog` fault, and a partition with the parameter `hold`, buffer all messages and deliver them when the fault ends.
+These late messages expose nodes that act on outdated information.
 """
 
 from __future__ import annotations
@@ -38,18 +34,19 @@ RETRANSMISSION_DELAY_NS = 200 * MILLISECOND
 
 
 def _raise_unseeded_error() -> float:
-    """Raises an error. This is a placeholder for a link's random number generator, which is created on first use.
+    """A placeholder for a link's random number generator. It must never be called.
 
-    Creating the generators lazily saves time, because many links never carry a message.
+    The real generator is created when the link sends its first message. This saves time, because many links are never
+    used.
     """
     raise AssertionError("a link must be seeded before it draws a random number")
 
 
 class SimulatedLink:
-    """Carries messages in one direction between two locations.
+    """Carries messages in one direction, between two nodes or between a node and some clients.
 
     `send(deliver, payload)` schedules the call `deliver(payload, link)`, unless the link loses the message. For speed,
-    `send` is an attribute that is rebound to the simplest method that fits the link's current impairments.
+    `send` is an attribute that points to the simplest method that can handle the link's current faults.
     """
 
     def __init__(self, scheduler: SimulationScheduler, name: str, conditions: NetworkConditions) -> None:
@@ -95,7 +92,7 @@ class SimulatedLink:
         duplication: float = 0.0,
         late: float = 0.0,
     ) -> None:
-        """Adds these amounts to the link's impairments. A fault heals by passing the same amounts negated."""
+        """Adds delay, loss or other faults to the link. To undo them, call this again with the amounts negated."""
         self.partition_count += partitions
         self.clog_count += clogs
         self.delay_ns += delay_ns
@@ -134,7 +131,10 @@ class SimulatedLink:
             self.send(deliver, payload)
 
     def _choose_mode_and_send(self, deliver: DeliveryCallback, payload: Any) -> None:
-        """Binds `send` to the method that fits the current impairments, and sends the message with it."""
+        """Sends a message with the method that suits the link's current faults, such as a partition or packet loss.
+
+        The chosen method is stored in `self.send`, so that later messages skip this choice.
+        """
         if self._random is _raise_unseeded_error:
             self._random = self._scheduler.create_rng(f"link/{self._name}").random
         if self.is_disconnected:

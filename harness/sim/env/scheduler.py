@@ -1,12 +1,12 @@
 """Schedules the events of a simulation in virtual time, and provides its seeded random number generators.
 
-Events run in the order of their times. Events with the same time run in the order in which they were scheduled.
+Events run in time order. Events with the same time run in the order in which they were scheduled.
 
-Each link, disk, clock, timeout and client has its own random stream, which is named by a text such as "link/n1/n2" or
-"disk/n3". Removing one of them therefore does not change the random numbers of the others.
+Each link, disk, clock, timeout and client has its own random generator, with a name such as "disk/n3". So removing one
+client, for example, does not change the random numbers that the other components get.
 
-The trace hash of a run covers the time and order of all events, and the states of the nodes. It is stable for one minor
-version of Python and one build; `run.json` records both.
+The scheduler also hashes all events and node states, so that two runs can be compared. This "trace hash" is
+reproducible only with the same build and the same minor version of Python. `run.json` records both.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ MAX_BUFFERED_HASH_INPUTS = 20_000
 class SimulationScheduler:
     """Holds the virtual clock and the heap of future events.
 
-    `salt` is a second seed that affects only the environment: message delays, disks, clocks and timeouts. The
-    operations and the faults of a run depend on `seed` alone. So the same test can be repeated with different timing.
+    `salt` is a second seed. It changes message delays, disks, clocks and timeouts, but not a run's operations and
+    faults. So the same test can be repeated with different timing.
     """
 
     __slots__ = ("_hash", "_hash_inputs", "_seed", "event_count", "heap", "now_ns", "sequence_numbers")
@@ -50,7 +50,10 @@ class SimulationScheduler:
         heappush(self.heap, (time_ns, next(self.sequence_numbers), callback, first, second))
 
     def cancel_events_of(self, owner: object) -> int:
-        """Cancels all events whose callback would get `owner` as its second argument. Returns their number."""
+        """Cancels the scheduled events that belong to `owner`, such as the messages in flight on one network link.
+
+        An event belongs to the object that was passed to `call_at` as `second`. Returns how many events were cancelled.
+        """
         remaining = [event for event in self.heap if event[4] is not owner]
         cancelled_count = len(self.heap) - len(remaining)
         if cancelled_count:
@@ -71,7 +74,7 @@ class SimulationScheduler:
         return (int.from_bytes(digest, "big") >> 11) / (1 << 53)
 
     def mix_into_hash(self, *numbers: int) -> None:
-        """Makes the trace hash depend on these unsigned 64-bit numbers and on their order."""
+        """Adds unsigned 64-bit numbers to the hash that shows whether two runs behaved identically."""
         self._hash_inputs.extend(numbers)
 
     @property

@@ -28,9 +28,9 @@ CLUSTER_NAME = "simulated"
 
 
 class SimulatedStorage:
-    """Replaces the storage threads of a real node. It runs one disk operation at a time.
+    """Simulates the threads that write a real node's log and snapshots. It runs one disk operation at a time.
 
-    Log batches and the steps of writing a snapshot are interleaved, so that a crash can interrupt either of them.
+    Log writes can run between the steps of writing a snapshot, so that a crash can interrupt either kind of write.
     """
 
     def __init__(self, conditions: Conditions, rng: Random) -> None:
@@ -126,7 +126,7 @@ class SimulatedStorage:
         return int(duration_ns) + self.extra_latency_ns
 
     def finish_write(self) -> list[Persist]:
-        """Makes the write in progress durable. Returns its `Persist` requests, or an empty list for a snapshot."""
+        """Makes the write in progress durable. Returns the log changes that it contained, or [] for a snapshot."""
         self.files.complete_sync()
         self.is_busy = False
         batch, self.syncing_batch = self.syncing_batch, []

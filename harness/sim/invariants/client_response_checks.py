@@ -30,11 +30,11 @@ from splitbrain.raftnode.messages import (
 def record_arrived_requests(cluster: ClusterShadow, node: NodeShadow, event: Arrived) -> None:
     """Remembers the client requests that have just arrived at a node, so that their responses can be checked later.
 
-    For a read, it records the cluster's commit index, because the response must reflect all entries up to there. For a
-    write, it records the log index at which the node has appended it.
+    For a write, this records the log index at which the node appended it. For a read, it records the cluster's commit
+    index, because the response must reflect all entries up to that index.
 
-    Call this before the commits of the current step are added to `cluster`. Those happened after the read arrived, so
-    the read need not reflect them.
+    Call this before recording any commits that the node made on the same input. The read arrived before those commits,
+    so it need not reflect them.
     """
     core = node.core
     for request in event.requests:
@@ -49,10 +49,10 @@ def record_arrived_requests(cluster: ClusterShadow, node: NodeShadow, event: Arr
 
 
 def record_commands_appended_after_transfer(node: NodeShadow) -> None:
-    """Records the log indexes of client commands that the leader has appended late.
+    """Records the log indexes of client commands that had to wait because of a leadership transfer.
 
-    A leader appends no commands while it transfers its leadership. Commands that arrive then must wait, so they have no
-    index yet when their arrival is recorded.
+    A leader appends no commands during a transfer. So the index of such a command is unknown when it arrives, and is
+    filled in here once the command has been appended.
     """
     core = node.core
     for token in sorted(token for token in node.parked_tokens if token in core.waiting_at):
@@ -124,7 +124,11 @@ def _check_command_result(
 
 
 def _check_membership_change_response(cluster: ClusterShadow, node: NodeShadow, change: Change, answer: Answer) -> None:
-    """Checks that the response points to a committed, final configuration with the requested members."""
+    """Checks a successful response to a membership change.
+
+    The response gives a log index. That entry must be a committed configuration with the requested members, and must
+    not be a joint configuration.
+    """
     configuration = cluster.entries[answer.index].command if 0 < answer.index <= cluster.commit else None
     if type(configuration) is not Configuration or configuration.old:
         message = f"answers {change} with index {answer.index}, where no configuration is committed"

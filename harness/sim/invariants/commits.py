@@ -1,4 +1,4 @@
-"""Checks how one step advances a node's commit index and applied index, and a leader's view of its followers."""
+"""Checks each change to a node's commit index and applied index, and to a leader's matchIndex for its followers."""
 
 from __future__ import annotations
 
@@ -60,8 +60,8 @@ def check_commit_change(cluster: ClusterShadow, node: NodeShadow, event: Event, 
 def _check_newest_leader_has_commit(cluster: ClusterShadow, committer: NodeShadow, index: int) -> None:
     """Checks that the newest leader has the entry that an older leader has just committed (leader completeness).
 
-    A leader that has been replaced without knowing it can still commit entries. The check at the new leader's election
-    could not cover those.
+    An old leader can still commit an entry after its successor was elected, for example if acknowledgements arrive
+    late. The successor's log was checked at its election, but this entry was not committed yet at that time.
     """
     term = cluster.newest_leader_term
     leader = cluster.nodes.get(cluster.leaders.get(term, ""))
@@ -75,13 +75,12 @@ def _check_newest_leader_has_commit(cluster: ClusterShadow, committer: NodeShado
 def _check_commit_quorum(cluster: ClusterShadow, leader: NodeShadow, index: int) -> None:
     """Checks that the entry which a leader commits is on the disks of a quorum.
 
-    The commit also covers all earlier entries. If one of those is a newly committed membership change, it must be on
-    the disks of a quorum of the membership that it defines.
+    Committing an entry also commits all earlier entries. If these include a membership change, that change must be on
+    the disks of a quorum of the new members.
     """
     holders = cluster.find_nodes_storing(index, leader.digests[index])
-    # Accept a quorum of the membership from before this step too. Committing one membership change can make the leader
-    # append the next one in the same step. The leader then already has a newer membership than the one in which it
-    # counted the quorum.
+    # A leader can commit one membership change and immediately append the next. It has then counted the quorum under
+    # its previous membership. So accept a quorum of either the current or the previous membership.
     previous_configuration = leader.configuration_before_step[1]
     current_groups, previous_groups = voter_groups(leader.configuration), voter_groups(previous_configuration)
     if is_quorum(current_groups, holders):
@@ -126,7 +125,11 @@ def check_state_after_applying_entries(cluster: ClusterShadow, node: NodeShadow)
 
 
 def check_leader_match_indexes_and_commit(cluster: ClusterShadow, leader: NodeShadow, event: Event) -> None:
-    """Checks the leader's match indexes against the disks, and that it commits as soon as a quorum has an entry."""
+    """Checks a leader's view of which entries are replicated.
+
+    Each follower's disk must really hold the log up to its matchIndex. The leader must also commit an entry of its own
+    term as soon as it knows that a quorum has the entry.
+    """
     core = leader.core
     may_commit_more = False
     if core.durable != leader.durable_index:
@@ -168,7 +171,7 @@ def _check_leader_log_is_durable(leader: NodeShadow) -> None:
 
 
 def _check_new_match_index(cluster: ClusterShadow, leader: NodeShadow, peer: str, match: int) -> None:
-    """Checks that a follower's match index only rises, and that the follower's disk has the leader's log up to it."""
+    """Checks that a follower's matchIndex never falls, and that its disk has the leader's log up to that index."""
     previous_match = leader.match_indexes[peer]
     if match < previous_match:
         raise_violation("match-is-true", leader, f"lowers the match index of {peer} from {previous_match} to {match}")

@@ -62,8 +62,8 @@ def check_sent_message(cluster: ClusterShadow, node: NodeShadow, effect: Send) -
     """Checks that the term, vote or log entries that a Raft message promises are on the sender's disk."""
     message = effect.message
     term = message.term
-    # An acknowledgement is skipped if the sender has stored a later term since it created the message. The leader of
-    # that term may have rightly overwritten the acknowledged entries, so they need not be on the disk any more.
+    # Acknowledged entries must be on the sender's disk. Skip this check if the sender has moved to a later term since
+    # it created the message, because the new leader may have overwritten those entries.
     if type(message) is AppendReply:
         if message.success and node.disk_term <= term:
             _check_acknowledgement(cluster, node, effect.to, term, message.match)
@@ -93,15 +93,15 @@ def check_sent_message(cluster: ClusterShadow, node: NodeShadow, effect: Send) -
 
 
 def _check_transferee_is_caught_up(cluster: ClusterShadow, leader: NodeShadow, transferee_id: str) -> None:
-    """Checks that the target of TimeoutNow has the leader's log on its disk (thesis 3.10).
+    """Checks that a leader hands over its leadership only to a node that has its log on disk (Raft thesis 3.10).
 
-    Only the durable part of the leader's log is compared, because the leader may have appended new commands later in
-    the same step.
+    Only the durable part of the leader's log is compared. The leader may have appended more commands right after it
+    decided to send TimeoutNow.
     """
     transferee = cluster.nodes.get(transferee_id)
-    # Skip the two cases in which the logs may rightly differ. The sender may have just stepped down, and changed its
-    # log to follow another leader. Or the target may already be in a later term, whose leader has truncated the
-    # target's log.
+    # The logs of the leader and its chosen successor may differ in two cases, so skip the check then:
+    # - The leader has just stepped down, and may have changed its log to match another leader.
+    # - The successor is already in a later term, whose leader may have truncated its log.
     if transferee is None or leader.core.role != LEADER or transferee.disk_term > leader.core.term:
         return
     last_index = min(len(leader.digests) - 1, leader.core.durable)
@@ -122,8 +122,8 @@ def _check_transferee_is_caught_up(cluster: ClusterShadow, leader: NodeShadow, t
 def _check_vote_is_durable(node: NodeShadow, term: int, candidate: str) -> None:
     durable_vote = node.durable_votes.get(term)
     if durable_vote is None and node.disk_term > term:
-        # The node's disk is already in a later term, so this vote was never written. That is safe: even after a
-        # restart, the node cannot vote again in the earlier term.
+        # The node stored a later term before this vote reached the disk, so the vote was never written. This is safe,
+        # because even after a restart, the node cannot vote again in the earlier term.
         node.durable_votes[term] = candidate
     elif durable_vote != candidate:
         message = f"votes for {candidate} in term {term}, but the vote is not on its disk"
@@ -144,9 +144,9 @@ def _check_acknowledgement(cluster: ClusterShadow, node: NodeShadow, leader_id: 
         if match >= len(leader_digests) or leader_digests[match] != stored[match]:
             message = f"acknowledges index {match} to {leader_id}, whose log differs up to there"
             raise_violation("match-is-true", node, message)
-    # Record the acknowledged index, because the node must still have those entries after a restart. But exclude entries
-    # that a pending write will truncate. A newer leader may have ordered that while this acknowledgement was waiting to
-    # be sent.
+    # Record the acknowledged index, because the node must still have these entries after a restart. Leave out entries
+    # that a pending disk write will truncate. This happens if a newer leader overwrote them while the acknowledgement
+    # was waiting to be sent.
     for truncation_index in node.pending_truncations.values():
         match = min(match, truncation_index - 1)
     if match > node.acknowledged_index:
@@ -157,7 +157,11 @@ def _check_acknowledgement(cluster: ClusterShadow, node: NodeShadow, leader_id: 
 
 
 def check_recovered_state(node: NodeShadow, recovered: Recovered, recovered_digests: Sequence[bytes]) -> None:
-    """Checks that a restarted node still has the term and vote that it sent, and the entries that it acknowledged."""
+    """Checks that a restarted node has not forgotten anything that it told other nodes.
+
+    Its term must be at least as high as in any message that it sent. It must also still have its vote, and all entries
+    that it acknowledged.
+    """
     hard_state = recovered.hard_state
     if hard_state.term < node.highest_sent_term:
         message = f"restarts in term {hard_state.term} after sending messages of term {node.highest_sent_term}"

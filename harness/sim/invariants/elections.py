@@ -1,9 +1,10 @@
-"""Checks the rules for terms, votes and leases against the messages of each step (paper 5.1 and figure 2, thesis 9.6).
+"""Checks that nodes follow Raft's rules for terms, votes and leases (paper 5.1 and figure 2, thesis 9.6).
 
 - A node's term rises only because a message carries that term, or because the node starts an election.
 - A node votes only for a candidate that has requested the vote.
 - A pre-vote changes neither term nor vote.
-- A candidate needs a majority of pre-votes, and a leader a majority of votes. The checker counts both itself.
+- A node needs a majority of pre-votes to start an election, and a majority of votes to lead. The checker counts the
+  votes itself.
 """
 
 from __future__ import annotations
@@ -50,11 +51,11 @@ def _carries_future_term(message: Message) -> bool:
 
 
 def _is_from_valid_peer(receiver: NodeShadow, message: Message) -> bool:
-    """Returns whether the receiver must take the message into account.
+    """Returns False if the receiver may ignore this message because of who sent it.
 
-    It may ignore a message from itself. It may also ignore a member whose disk was replaced, because that node has
-    forgotten its votes and its log. The message then carries another data directory id (`incarnation`) than the one
-    that the receiver knows.
+    A node may ignore a message from itself. It may also ignore a member whose disk was replaced, because that member
+    has forgotten its votes and its log. The receiver detects a replaced disk by the changed data directory id
+    (`incarnation`) in the message.
     """
     sender = next((getattr(message, name) for name in SENDER_FIELDS if hasattr(message, name)), "")
     incarnation = getattr(message, "incarnation", None)
@@ -123,19 +124,19 @@ def _record_vote_grant(node: NodeShadow, reply: VoteReply) -> None:
 
 
 def _check_higher_term_adopted(node: NodeShadow, message: Message) -> None:
-    """Checks that a node moves to the higher term of a message that it has received.
+    """Checks that a node adopts the term of a received message if that term is higher than its own.
 
-    The exceptions are pre-votes, messages from invalid senders, and vote requests that the node may ignore to protect a
-    current leader.
+    The node need not do so for a pre-vote, or for a message from itself or from a member whose disk was replaced. It
+    may also ignore a vote request in order to protect a current leader.
     """
     core = node.core
     if core.term >= message.term or _carries_future_term(message) or not _is_from_valid_peer(node, message):
         return
     if type(message) is RequestVote and not message.transfer:
         if node.host.clock.now() < core.bound_until:
-            # Before its restart, the node may have promised a leader not to vote for a while, so that the leader can
-            # serve reads from a lease. It has forgotten any such promise, so it may ignore all candidates until
-            # `bound_until`.
+            # The node has just restarted, so it is allowed to ignore candidates until `bound_until`. Before the
+            # restart, it may have promised a leader not to vote, as part of a read lease. The node cannot remember
+            # whether it did, so it waits until any such promise has expired.
             return
         # A node that hears from a leader ignores candidates (Raft thesis 4.2.3).
         # With leases, the node must ignore candidates even if it no longer knows who the leader is (Raft thesis 6.4.1).
@@ -146,14 +147,15 @@ def _check_higher_term_adopted(node: NodeShadow, message: Message) -> None:
 
 
 def _check_leader_stickiness(node: NodeShadow, event: Arrived, candidate: str, grant: VoteReply) -> None:
-    """Checks that a follower grants no vote within the minimum election timeout after hearing from its leader.
+    """Checks that a follower does not vote while it has recently heard from its leader (Raft thesis 4.2.3 and 9.6).
 
-    The rule covers pre-votes too (thesis 4.2.3 and 9.6). It is checked only if all messages of the step are ordinary
-    vote requests. Any other message could have told the node that its leader is gone, and then it may vote at once.
+    "Recently" means within the minimum election timeout. The rule covers pre-votes too.
     """
     core = node.core
     if not (core.limits.sticky and node.leader and node.role == FOLLOWER):
         return
+    # Skip the check if anything but ordinary vote requests arrived in this batch. Another message could have told the
+    # node that its leader is gone, which allows it to vote at once.
     if any(type(message) is not RequestVote or message.transfer for message in event.messages):
         return
     silence_ns = node.host.clock.now() - core.heard_at
@@ -204,9 +206,11 @@ def check_term_or_vote_change(cluster: ClusterShadow, node: NodeShadow, event: E
 def _check_vote_respects_leases(cluster: ClusterShadow, voter: NodeShadow) -> None:
     """Checks that a vote does not break an earlier leader's read lease (Raft thesis 6.4.1).
 
-    A leader with a lease serves reads without asking other nodes, because they have promised not to elect anyone else
-    for a while. The vote is a violation if the lease needs this voter's promise, and the leader would still serve a
-    read from it. To find out whether it would, the check calls the leader's own `may_read_by_lease`.
+    A leader with a lease serves reads without asking other nodes, because they have promised not to vote for a while.
+    So a vote is a violation if both of these are true:
+
+    - The lease depends on this voter's promise.
+    - The leader still considers the lease valid. The leader's own `may_read_by_lease` decides this.
     """
     for leader in cluster.nodes.values():
         core = leader.core
@@ -227,16 +231,14 @@ def _check_vote_respects_leases(cluster: ClusterShadow, voter: NodeShadow) -> No
 def _lease_depends_on_voter(cluster: ClusterShadow, leader: NodeShadow, voter_id: str) -> bool:
     """Returns whether the leader's read lease would be unsafe if this voter voted for another node now.
 
-    A follower that acknowledges a heartbeat promises not to vote for some time. The leader's lease rests on the last
-    heartbeat that a quorum has acknowledged. The lease does not rely on this voter if a quorum of other nodes has
-    promised to wait longer.
-
-    That quorum may come from any configuration in the leader's log, because the lease may predate a membership change.
+    A follower that acknowledges a heartbeat promises not to vote for some time. The lease is based on these promises,
+    for the last heartbeat that a quorum has acknowledged.
     """
     core = leader.core
     promises_ns = {node_id: _vote_blackout_ns(node.core.limits) for node_id, node in cluster.nodes.items()}
     follower_rounds = {peer: progress.round_acked for peer, progress in core.progress.items()}
     acked_rounds = {**follower_rounds, leader.id: core.round}
+    # The lease may be older than a membership change, so accept a quorum of any configuration in the leader's log.
     all_groups = [voter_groups(configuration) for _, configuration in leader.configurations]
 
     def quorum_promise_without_voter_ns(min_round: int) -> int:
@@ -248,15 +250,17 @@ def _lease_depends_on_voter(cluster: ClusterShadow, leader: NodeShadow, voter_id
         return max(highest_value_reached_by_quorum(groups, other_promises_ns) for groups in all_groups)
 
     lease_round = max(highest_value_reached_by_quorum(groups, acked_rounds) for groups in all_groups)
+    # The lease does not depend on a voter that did not acknowledge the heartbeat on which the lease is based.
     if follower_rounds.get(voter_id, -1) < lease_round:
         return False
+    # The lease is also safe if a quorum of other nodes has promised to wait longer than this voter.
     if promises_ns[voter_id] < quorum_promise_without_voter_ns(lease_round):
         return False
     if promises_ns[voter_id]:
         return True
-    # This voter's settings let it vote at any time, so it has promised the leader nothing. The lease is then justified
-    # only if a quorum of other nodes has made such a promise, by acknowledging any heartbeat. If not, the lease wrongly
-    # relies on this voter.
+    # This voter is configured to vote at any time, so its acknowledgement was no promise. The lease is then safe only
+    # if a quorum of other nodes is configured to hold back their votes. Otherwise the leader wrongly relies on this
+    # voter.
     return not quorum_promise_without_voter_ns(0)
 
 
@@ -266,7 +270,10 @@ def _vote_blackout_ns(limits: Limits) -> int:
 
 
 def _check_pre_vote_quorum(candidate: NodeShadow) -> None:
-    """Checks that a new candidate has a majority of pre-votes from its latest round, or got TimeoutNow (thesis 9.6)."""
+    """Checks that a node won a majority of pre-votes before it became a candidate (Raft thesis 9.6).
+
+    Only pre-votes from its latest attempt count. A node that received TimeoutNow needs none.
+    """
     core = candidate.core
     if not core.limits.pre_vote or core.term - 1 in candidate.timeout_now_terms:
         return

@@ -33,8 +33,8 @@ ONE_HALF_OF_JOINT = Cause("one-half", "a majority of one half of the joint confi
 IGNORED_HIGHER_TERM = Cause("ignores-higher-term", "it must adopt a higher term")
 COUNTED_EARLIER_TERM = Cause("earlier-term", "only entries of its own term may be committed by counting replicas")
 STATE_PART_DESCRIPTIONS = {"key": "keys", "client": "client sessions"}
-# The mistake behind a wrong state is guessed only if the node applied at most this many entries in one step. Each guess
-# is expensive, because it replays the whole log.
+# To find out why a node's state is wrong, the checker replays the whole log once for each possible mistake. That is
+# slow, so it is done only if the node applied at most this many entries at once.
 MAX_REPLAYED_STEP_ENTRIES = 6
 MAX_LISTED_STATE_PARTS = 3
 
@@ -87,7 +87,10 @@ def explain_election_without_majority(
 
 
 def explain_corrupt_log(unsynced_appends: Mapping[str, int]) -> Cause:
-    """Guesses why a power cut damaged more than the last record of a log, from the unsynced appends of each file."""
+    """Guesses why a power cut damaged more than the last record of a log.
+
+    `unsynced_appends` says how many appends to each file were unsynced when the power was cut.
+    """
     append_count = max((count for name, count in unsynced_appends.items() if is_segment(name)), default=0)
     if append_count < 2:
         return UNKNOWN_CAUSE
@@ -169,8 +172,9 @@ def explain_wrong_applied_state(
 ) -> Cause:
     """Guesses why a node's state machine is wrong after it has applied new entries.
 
-    This replays the entries with one mistake at a time, such as a skipped entry or the reverse order. If no mistake
-    yields the node's state, the result only names the parts of the state that differ.
+    This tries three mistakes on a correct state machine: reversing the entries, skipping one, and applying one twice.
+    If a mistake reproduces the node's state, it is returned as the cause. Otherwise, the result only says which parts
+    of the state differ.
     """
     applied = node.core.applied
     new_indexes = range(previous_applied + 1, applied + 1)

@@ -33,7 +33,8 @@ def check_requested_log_write(cluster: ClusterShadow, node: NodeShadow, effects:
     if base != node.log_base:
         _check_new_log_base(cluster, node, base, replaces_log=persist.anew)
     if not first:
-        # The write has no first index, so it stores only the term and the vote. The log must then be unchanged.
+        # This disk write stores only the term and the vote, and no log entries. So the node's log must not have
+        # changed.
         if core_digests[-1] != node.last_digest:
             raise_violation("form", node, UNPERSISTED_CHANGE_MESSAGE)
         return
@@ -70,13 +71,11 @@ def _check_truncation(cluster: ClusterShadow, node: NodeShadow, persist: Persist
 
 
 def check_new_entries(cluster: ClusterShadow, node: NodeShadow, first_index: int) -> None:
-    """Checks the log matching property, and that terms never fall, for the entries from `first_index` on.
-
-    Each digest is a hash of the whole log up to its entry. So the loop runs backwards, and stops at the first digest
-    that it has seen before: all earlier entries were checked then.
-    """
+    """Checks the log matching property, and that terms never fall, for the entries from `first_index` on."""
     log, digests, known_digests = node.core.log, node.digests, cluster.known_digests
     index = node.last_index
+    # Walk backwards, and stop at the first hash that was seen before. Each hash covers the whole log up to its entry,
+    # so all earlier entries have been checked already.
     while index >= first_index and digests[index] not in known_digests:
         digest = digests[index]
         term = log.term_at(index) or 0
@@ -154,8 +153,8 @@ def check_durable_snapshot(cluster: ClusterShadow, node: NodeShadow, event: Snap
         node.disk_entries = cluster.entries[1 : index + 1]
     if event.data is not None and node.core.applied == index:
         check_restored_state(cluster, node)
-        # A snapshot holds only committed entries, so installing it raises the node's commit index. Record that here, so
-        # that it is not checked as if the node had decided on a new commit.
+        # A snapshot holds only committed entries, so installing it raises the node's commit index. Record the new index
+        # now. Otherwise, the checker would think that the node had committed these entries on its own.
         node.commit = max(node.commit, index)
         if not event.snapshot.configured[0]:
             # A joining node starts without a configuration, and learns the initial one from the snapshot.

@@ -1,8 +1,9 @@
 """Holds the invariant checker's own copy of each node's state, disk and sent messages, and of all committed entries.
 
-The checks compare each step of a node against this shadow state. A log is represented by its chained digests
-(`raftnode/log.py`): two logs with the same digest at an index are equal up to that index, so comparing them takes only
-eight bytes.
+Each time a node has handled an input, the checks compare its real state with this copy (the "shadow state").
+
+Logs are compared by hash. The 8-byte hash (digest) at an index covers the whole log up to that index
+(`raftnode/log.py`). So two logs with the same hash at an index are equal up to there.
 """
 
 from __future__ import annotations
@@ -77,15 +78,15 @@ class NodeShadow:
     id: str
     core: Core
     log: Log
-    # A reference to the list of log hashes that the node itself maintains, so it changes whenever the node's log does.
-    # It starts at the index up to which the log has been compacted.
+    # The node's own list of log hashes. This is a reference and not a copy, so it changes with the node's log. The list
+    # omits the compacted part of the log.
     core_digests: Sequence[bytes]
     # Item i is the hash of the node's log up to index i. This includes writes that are not yet durable.
     digests: list[bytes] = field(default_factory=lambda: [EMPTY_LOG_DIGEST])
     up: bool = True
 
-    # The following fields are a copy of the node's Raft state after its previous step.
-    state_summary: tuple[object, ...] = ()  # One comparison with this tuple shows whether a step changed anything.
+    # The following fields are a copy of the node's Raft state after it handled its previous input.
+    state_summary: tuple[object, ...] = ()  # Holds the term, vote, role and more, to detect any change quickly.
     term: int = 0
     vote: str = ""
     role: str = FOLLOWER
@@ -110,12 +111,14 @@ class NodeShadow:
     disk_term: int = 0
     disk_vote: str = ""
 
-    # The following fields track the disk writes of the node's current process, which are numbered. `durable_persist` is
-    # the latest durable one. The three dicts map the number of each pending write to: the hashes of its entries, the
-    # index at which it truncates the log, and the time at which it was requested.
+    # Each disk write of the node's current process has a sequence number. This is the number of the latest durable
+    # write.
     durable_persist: int = 0
+    # Maps the number of each unfinished write to the hashes of its log entries.
     pending_writes: dict[int, Sequence[bytes]] = field(default_factory=dict)
+    # Maps the number of each unfinished write that truncates the log to the index of the truncation.
     pending_truncations: dict[int, int] = field(default_factory=dict)
+    # Maps the number of each unfinished write to the time at which the node requested it.
     persist_issued_ns: dict[int, int] = field(default_factory=dict)
 
     # The following fields record what the node has told other nodes. None of it may be missing after a restart.
@@ -135,10 +138,10 @@ class NodeShadow:
     timeout_now_terms: set[int] = field(default_factory=set)  # In these terms, the leader sent this node TimeoutNow.
 
     # The following fields track client requests by their ids, which are called tokens.
-    parked_tokens: set[int] = field(default_factory=set)  # These commands wait for the end of a leadership transfer.
+    parked_tokens: set[int] = field(default_factory=set)  # Ids of requests that wait for a leadership transfer to end.
     # Maps each linearizable read to the cluster's commit index at the time when the read arrived.
     pending_reads: dict[int, int] = field(default_factory=dict)
-    # Maps each command to (request, log index, term). The index is 0 if the command is not in the log.
+    # Maps the id of each unanswered write to (request, log index, term). The index is 0 if the write is not in the log.
     pending_commands: dict[int, tuple[Request, int, int]] = field(default_factory=dict)
 
     @property
@@ -177,20 +180,20 @@ def encode_state(state: State) -> bytes:
 
 @dataclass(slots=True)
 class ClusterShadow:
-    """Holds what the checker has observed of the whole cluster.
+    """Holds what the invariant checker has observed of the whole cluster.
 
     All lists are indexed by log index, and have a placeholder at index 0.
 
     Attributes:
         leaders: The leader of each term.
-        known_digests: Every digest that any log has ever had.
-        digest_by_position: The digest that was first seen for each (index, term).
+        known_digests: Every log hash that has been seen on any node.
+        digest_by_position: The log hash that was first seen for each (index, term).
         commit_terms: The term of the leader that committed each entry.
         entries: The committed entries.
-        commit_groups: The voter groups whose quorum stored the last committed entry when it was committed.
-        reference_state: A correct state machine that applies the committed entries once, for all nodes.
+        commit_groups: The set of voters that was in effect at the latest commit, or both sets during joint consensus.
+        reference_state: The checker's own correct state machine, with which the nodes' states are compared.
         reference_answers: The correct response to each committed entry.
-        reference_fingerprints: The fingerprint of the correct state after each committed entry.
+        reference_fingerprints: A short summary of the correct state after each committed entry.
         encoded_states: A cache of the correct states at the indexes of snapshots.
     """
 
@@ -216,7 +219,7 @@ class ClusterShadow:
         return len(self.committed_digests) - 1
 
     def record_new_commits(self, leader: NodeShadow) -> None:
-        """Adds the entries that this leader is the first to commit. All nodes must commit and apply the same ones."""
+        """Appends a leader's newly committed entries to the checker's committed log, and computes their results."""
         core = leader.core
         for index in range(len(self.committed_digests), core.commit + 1):
             entry = core.log.entry(index)
@@ -270,9 +273,10 @@ class ClusterShadow:
 
 
 def raise_violation(rule: str, node: NodeShadow, predicate: str, cause: Cause = UNKNOWN_CAUSE) -> NoReturn:
-    """Raises InvariantViolation, with a message that joins the node's name, `predicate` and the cause's explanation.
+    """Raises InvariantViolation because `node` has broken the invariant named `rule`.
 
-    `predicate` says what the node did wrong, as in "commits index 7, which is on the disk of n1 only".
+    The message is the node's name followed by `predicate`, such as "commits index 7, which is on the disk of n1 only".
+    `cause` is an optional guess at the underlying bug, whose explanation is appended.
     """
     message = f"{node.id} {predicate}"
     if cause.explanation:

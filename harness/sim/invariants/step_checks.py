@@ -1,14 +1,13 @@
-"""Checks Raft's invariants after every step of a simulated node.
+"""Checks Raft's invariants each time a simulated node has handled an input. The code calls this a step.
 
-The invariants are the safety properties of the paper's figure 3, and stricter rules about single steps. The stricter
-rules turn a bug that only rarely loses data into an immediate failure. A run ends at its first violation.
+The invariants are the safety properties in figure 3 of the Raft paper, plus stricter rules. The stricter rules expose a
+bug at once, even if it would only rarely lose data. A run ends at its first violation.
 
-Each check looks only at what the step has changed, and compares that with a shadow state (`shadow_state.py`). A step
-therefore costs O(1), or O(n) if a quorum must be counted. From time to time, `whole_cluster_checks.py` checks
-everything again from scratch. No check uses the node's `Rules`, because planted bugs replace those: the checker counts
-quorums itself, and runs its own correct state machine.
+For speed, each check looks only at what has changed since the node's previous step (`shadow_state.py`). From time to
+time, `whole_cluster_checks.py` checks everything from scratch. The checker has its own quorum counting and its own
+state machine, because the node's versions may contain a deliberately planted bug.
 
-Section numbers refer to the Raft paper, or to Ongaro's thesis where that is stated.
+The table lists the invariants by name. Section numbers refer to the Raft paper, or to Ongaro's thesis where stated.
 
 election-safety          At most one leader is elected in a term (figure 3).
 leader-append-only       A leader never truncates or overwrites its log (figure 3).
@@ -27,9 +26,9 @@ match-is-true            A follower's disk has the leader's log up to matchIndex
 promise-kept             Terms, votes and acknowledged entries are durable before they are sent, and survive restarts.
                          Committed entries stay on a majority of disks.
 form                     Logs have no gaps, terms never fall along a log, applied <= commit <= last index, and a step
-                         issues at most one persist.
+                         requests at most one write to the log.
 read-safety              A linearizable read sees everything that any node had committed when the read arrived.
-lease-kept               A node does not vote while a lease that it has granted is valid (thesis 6.4.1).
+lease-kept               A node does not vote while a leader's read lease depends on that node (thesis 6.4.1).
 same-state               Nodes that have applied the same entries have the same state.
 monotonic                Term, commit index and applied index never fall while a process runs.
 one-vote-a-term          A node votes once per term, even across restarts. A candidate votes for itself (5.2).
@@ -40,16 +39,18 @@ transfer-told            A node requests votes for a leadership transfer only af
 transfer-caught-up       The target of TimeoutNow has the leader's whole log on its disk (thesis 3.10).
 vote-withheld            A node that hears from a leader grants neither votes nor pre-votes (thesis 4.2.3 and 9.6).
 vote-quorum              A leader has durable votes from a majority of distinct nodes.
-release-order            No message is sent before the persist that it depends on is durable.
+release-order            No message is sent before the disk write that it depends on is durable.
 office-kept              A leader whose disk has hung for too long steps down before it serves anything (thesis 6.2).
 leader-is-itself         A leader has voted for itself, and names itself as the leader.
 exactly-once             A request is applied once, and its response is the correct result of its own entry.
 commit-not-late          A leader commits an entry as soon as a majority has acknowledged it.
 
-Two plausible statements are not invariants. A voter need not have all entries that its candidate has committed. And a
-leader need not have a committed entry on its own disk, because a majority of other nodes is enough (thesis 10.2.1).
+The following are not violations:
 
-No invariant applies to a crashed node, but its disk still counts as a replica.
+- A node votes for a candidate that has committed entries which the voter lacks.
+- A leader commits an entry that is on a majority of disks, but not yet on its own (thesis 10.2.1).
+
+A crashed node is not checked, but its disk still counts as a replica.
 """
 
 from __future__ import annotations
@@ -89,9 +90,8 @@ from splitbrain.raftnode.storage import Recovered
 
 __all__ = ["InvariantChecker", "InvariantViolation", "ObservedHost"]
 
-# Besides the cheap checks after each step, a full check of all logs runs from time to time. It gets slower as the logs
-# grow. To keep it from dominating the run time, the number of state changes until the next full check grows with the
-# number of entries that the last one examined.
+# A full check of all logs runs from time to time, in addition to the cheap incremental checks. The full check gets
+# slower as the logs grow. So the more entries it has examined, the longer the checker waits before running it again.
 MIN_CHANGES_BETWEEN_FULL_CHECKS = 1_000
 EXTRA_CHANGES_PER_CHECKED_ENTRY = 10
 
@@ -129,7 +129,8 @@ class InvariantChecker(StepObserver):
             log_change_checks.check_durable_snapshot(self.shadow, node, event)
         if node.parked_tokens:
             client_response_checks.record_commands_appended_after_transfer(node)
-        # Most steps change none of these values, so one tuple comparison lets them skip all further checks.
+        # Most inputs change none of the following values. Comparing them as one tuple is a quick way to skip the slower
+        # checks in that case.
         digest = node.core_digests[-1]
         summary = (core.term, core.vote, core.role, core.leader, core.issued, core.commit, core.applied, digest)
         if summary != node.state_summary:
@@ -146,8 +147,8 @@ class InvariantChecker(StepObserver):
     def _check_state_change(self, node: NodeShadow, event: Event, effects: list[Effect]) -> None:
         """Runs the checks for each part of the node's state that this step has changed."""
         core, cluster = node.core, self.shadow
-        # Also treat the node as a leader if it stepped down during this step without a new term. That happens when it
-        # commits its own removal from the cluster (thesis 4.2.2), and that commit must be checked as a leader's.
+        # Still treat the node as a leader if it has just stepped down within the same term. A leader does that when it
+        # commits its own removal (Raft thesis 4.2.2), and this commit must be checked too.
         as_leader = core.role == LEADER or (node.role == LEADER and node.term == core.term)
         if core.issued != node.issued_persist:
             log_change_checks.check_requested_log_write(cluster, node, effects)

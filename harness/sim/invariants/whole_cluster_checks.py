@@ -53,8 +53,8 @@ def _check_election_safety(cluster: ClusterShadow, leaders: list[NodeShadow]) ->
 
 def _check_log_matching(nodes: list[NodeShadow], logs: LogsByNode) -> None:
     """Checks that two logs, in memory or on disk, are equal up to any entry that has the same index and term."""
-    # Maps each (index, term) to the entry there, and to the term of the entry before it. Comparing these two values is
-    # enough. If two logs agree on them, they also share the previous (index, term), where the same comparison is made,
+    # Maps each (index, term) to the entry there, and to the term of the previous entry. Log matching follows by
+    # induction: if two logs agree on these, they also share the previous (index, term). That position is compared too,
     # and so on back to index 1.
     entries_by_position: dict[tuple[int, int], tuple[Entry, int]] = {}
     all_logs = [(node, log) for node in nodes for log in (logs.get(node.id, []), node.disk_entries)]
@@ -154,7 +154,10 @@ def _check_configuration_sequences(running_nodes: list[NodeShadow], logs: LogsBy
 
 
 def find_joint_consensus_error(previous: Configuration, following: Configuration) -> str | None:
-    """Returns why one configuration must not follow another in a log (thesis 4.3), or None if it may."""
+    """Checks that two consecutive configurations follow the rules of joint consensus (Raft thesis 4.3).
+
+    Returns a description of the error, or None if there is no error.
+    """
     if previous.old:
         if (following.voters, following.old) != (previous.voters, ()):
             return "does not complete the joint one before it"
