@@ -29,28 +29,28 @@ class MeaningChoice(NamedTuple):
 
 
 class Interpretation(NamedTuple):
-    """A history and a model, together with assumptions about what the history's ambiguous results mean.
+    """One way to read a history with ambiguous results: the assumptions, and the history and model to check under them.
 
-    For example, false from a cas may mean "the comparison failed" or just "not applied". The second interpretation is
-    plausible but checks less, and is called a fallback. If only a fallback makes the history valid, the user has to
-    choose: accepting it could hide a violation, and rejecting it could blame a correct store.
-
-    `relaxed` is the same interpretation without the results of updates, or without versions. It allows more histories,
-    so any violation of it also violates this one, and the fast algorithms can find and explain such a violation.
+    For example, if a cas returned false, that may mean "the comparison failed" or just "not applied, for any reason".
     """
 
     history: History
     model: Model
     choices: Sequence[MeaningChoice] = ()
     ignored: Sequence[Ignored] = ()
+    # True for a lenient interpretation that checks less, such as "a cas may fail for any reason". If the history is
+    # valid only under a lenient interpretation, the user has to choose. Accepting it could hide a violation, and
+    # rejecting it could blame a correct store.
     is_fallback: bool = False
+    # A simpler form of this interpretation that ignores versions or the results of updates, so the fast algorithms can
+    # check it. Ignoring them only makes the check more lenient, so a violation found this way is real.
     relaxed: Interpretation | None = None
 
 
 def make_ignored_results_record(name: str, operations: Iterable[Op]) -> list[Ignored]:
-    """Returns an entry for the verdict which says that the results of these operations were not checked.
+    """Builds the note in the verdict that tells the user that the results of these operations were not checked.
 
-    The returned list is empty if there are no operations.
+    Returns a list with that one note, or an empty list if there are no operations.
     """
     lines = [op.line for op in operations]
     if not lines:

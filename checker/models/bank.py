@@ -1,8 +1,10 @@
-"""Jepsen's bank workload: transfers between accounts, and reads of all balances, whose total never changes.
+"""Checks Jepsen's bank workload, in which clients transfer money between accounts and read all balances.
 
-If transfers are checked and no initial balances are given, the balances are unknown rather than zero: the history is
-valid if some initial balances explain it. The check still finds a lost transfer, and it does not blame a store for
-money that was there from the start.
+By default, only the reads are checked, mainly for a constant total. The option `linearizable` also checks that the
+transfers explain every read, which detects lost transfers.
+
+If the user gives no initial balances, they count as unknown rather than zero. So a store is not blamed for money that
+was there from the start.
 """
 
 from __future__ import annotations
@@ -21,10 +23,10 @@ from .base import Model, ModelError, State
 
 
 class _UnknownBalances(msgspec.Struct, frozen=True):
-    """The state of a bank whose balances are unknown because no read has returned them yet.
+    """The state of a bank before the first read, while its balances are still unknown.
 
-    `accounts` has a triple for each account that a transfer touched: its name, the net change of its balance, and the
-    lowest value that this net change has ever had.
+    `accounts` lists (name, net change, lowest net change so far) for each account that a transfer has touched. For
+    example, if account "a" sent 5 and then received 8, its entry is ("a", 3, -5).
     """
 
     accounts: tuple[tuple[str, int, int], ...]
@@ -33,10 +35,14 @@ class _UnknownBalances(msgspec.Struct, frozen=True):
 class Bank(Model):
     """Bank accounts with integer balances: transfer {from, to, amount} moves money, and read returns all balances.
 
-    The initial value is a map of balances, or their total. By default this is Jepsen's check: every read must add up
-    to the total (or, if none is given, to the same total), and no balance may be negative unless `negative_balances`
-    is set. With `linearizable`, the transfers must also explain each read, so a transfer that was acknowledged and
-    then lost is detected. Without initial balances, the history is valid if some initial balances explain it.
+    By default, this is Jepsen's check: the balances in every read must add up to the same total. No balance may be
+    negative, unless `negative_balances` is set.
+
+    With `linearizable`, the balances in each read must also follow from the transfers. This detects a transfer that was
+    acknowledged and then lost.
+
+    The initial value is a map of balances, or just their total. If the balances are not given, any initial balances
+    that explain the history are accepted.
     """
 
     functions = frozenset({"read", "transfer"})
@@ -67,9 +73,10 @@ class Bank(Model):
             self.init = _make_balances_state(balances)
 
     def judge(self, history: History, meter: BudgetMeter) -> Verdict | None:
-        """Checks the balances in each read, and returns the verdict.
+        """Checks that every read shows valid balances with the right total, and returns the verdict.
 
-        Returns None if the balances are correct and `linearizable` is set. The linearizability search then decides.
+        With the option `linearizable`, correct totals are not enough. The method then returns None instead of "valid",
+        which tells the caller to run the linearizability search.
         """
         verdict = Verdict(verdict=VALID, model=self.name, way="totals", operations=len(history))
         reads = [op for op in history if op.f == "read" and op.type == OK]
@@ -88,14 +95,15 @@ class Bank(Model):
     def _expected_total(self, reads: Sequence[Op], history: History) -> tuple[int, str]:
         """Returns the total that all reads should have, and a phrase that says where this total comes from.
 
-        If no initial balances are given, the first read normally sets the total. Later reads set it instead if none of
-        them agrees with the first read, and that read is suspect: it lacks accounts, or it may have seen half a
-        transfer. This choice only affects which read is blamed, and not the verdict.
+        If the user gave no total, the total is normally taken from the first read.
         """
         if self._total is not None or not reads:
             return self._total or 0, "the initial balances have"
         first = reads[0]
         counts = Counter(map(_sum_read_balances, reads))
+        # If no other read agrees with the first read, the first read may be the wrong one. Use the most common total
+        # instead if the first read lacks accounts or may have seen half a transfer. The history is invalid either way,
+        # so this only decides which read is blamed.
         if counts.pop(_sum_read_balances(first)) == 1 and counts:
             usual_total, count = counts.most_common(1)[0]
             lacks_accounts = len(first.result) < max(len(op.result) for op in reads)
@@ -159,12 +167,7 @@ class Bank(Model):
     def _step_first_read(self, state: _UnknownBalances, op: Op) -> State | None:
         """Applies the first read of a bank whose initial balances are unknown. Its result becomes the state.
 
-        The read must list every account used so far. Unless balances may be negative, it must also fit the earlier
-        transfers. For example, an account that sent 5 and then received 8 cannot have gone below 0 in between, so it
-        must now hold at least 8.
-
-        In general, let s be the net change of an account so far, and m the lowest net change that it ever had (3 and -5
-        in the example). It must have started with at least -m, so it must now hold at least s - m.
+        Returns None if the read is impossible, for example because it lacks an account that a transfer used.
         """
         if op.type != OK:
             return state
@@ -172,6 +175,8 @@ class Bank(Model):
         for account, change, lowest_change in state.accounts:
             if account not in balances:
                 return None
+            # An account that may not be overdrawn still holds whatever it has gained since its lowest point. For
+            # example, if it sent 5 and then received 8, it must now hold at least 8.
             if not self.negative_balances and balances[account] < change - lowest_change:
                 return None
         if self._total not in (None, sum(balances.values())):
@@ -181,9 +186,8 @@ class Bank(Model):
     def _step_transfer_before_read(self, state: _UnknownBalances, op: Op) -> State | None:
         """Applies a transfer before the first read, while the balances are still unknown.
 
-        Even then, a transfer can be impossible, unless balances may be negative. An account that has sent 5 and
-        received nothing must have started with at least 5. If these minimums of all accounts add up to more than the
-        bank's known total, the transfer is illegal.
+        If overdrafts are forbidden, an account that has sent 5 and received nothing must have started with at least 5.
+        The transfer is illegal if all accounts together would have needed more money than the bank's total.
         """
         source, target, amount = _parse_transfer(op.value)
         source = _account_name(source)
@@ -240,7 +244,10 @@ def _mark_invalid(verdict: Verdict, read: Op, error: str) -> Verdict:
 
 
 def _account_name(account: Any) -> str:
-    """Converts an account to text. In JSON, a read has the account 6 as the map key "6", and a transfer as a number."""
+    """Converts an account ID to text, so that 6 and "6" are the same account.
+
+    JSON histories contain both forms, because a read returns a map, and JSON map keys are always strings.
+    """
     return str(account).removeprefix(":")
 
 
@@ -249,7 +256,10 @@ def _make_balances_state(balances: Mapping[Any, int]) -> State:
 
 
 def _parse_transfer(value: Any) -> list[Any]:
-    """Returns the source, the target and the amount, with None for a missing one. In EDN, the names are keywords."""
+    """Returns the fields `from`, `to` and `amount` of a transfer, with None for a missing field.
+
+    EDN field names such as `:from` are accepted too.
+    """
     if not isinstance(value, Mapping):
         return [None, None, None]
     return [value.get(name, value.get(f":{name}")) for name in ("from", "to", "amount")]

@@ -1,12 +1,14 @@
 """Defines `Model`, the sequential specification that a history is checked against.
 
-A model deals with states and operations only. It knows nothing about time, concurrency or the search. States are
-hashable and immutable. To write your own model, subclass `Model` and define `init`, `step` and `functions`. The other
-declarations only make checks faster, and the tests compare each of them with `step`.
+A model deals only with states and operations. It knows nothing about time, concurrency or the search. States are
+hashable and immutable.
 
-A failed operation had no effect and says nothing about the state, unless its error reports an observation: a refused
-cas that names the actual value, or a dequeue that found the queue empty. A lock's "busy" does not name the holder, so
-it is a plain failure.
+To write your own model, subclass `Model` and define `init`, `step` and `functions`. All other members are optional.
+Some of them, such as `readonly`, are hints that speed up the search, and must agree with `step`.
+
+A failed operation had no effect, and is normally ignored. The exception is an error that reveals the state. For
+example, a failed cas may report the value that it found, and a failed dequeue may report an empty queue. A lock's
+"busy" error is ignored, because it does not say who holds the lock.
 """
 
 from __future__ import annotations
@@ -42,11 +44,14 @@ class Start(enum.Enum):
 class Effect(NamedTuple):
     """Describes an operation by the state that it needs to find, and the state that it leaves behind.
 
-    `NOTHING` means "no requirement" in `requires`, and "no change" in `produces`. So a cas from a to b is (a, b), a
-    read of v is (v, NOTHING), and a write of v is (NOTHING, v).
+    `NOTHING` means "any state" in `requires`, and "no change" in `produces`. For example:
 
-    An increment has no such pair, because its outcome depends on the old value. An operation that has one is said to be
-    in *assignment form*.
+    - A cas from a to b is (a, b).
+    - A read of v is (v, NOTHING).
+    - A write of v is (NOTHING, v).
+
+    The code says that such operations are in *assignment form*. An increment is not, because it has no fixed pair of
+    states.
     """
 
     requires: Any
@@ -54,17 +59,19 @@ class Effect(NamedTuple):
 
 
 class Assignment(NamedTuple):
-    """The states that each operation of a history requires and produces, as arrays for the fast algorithms.
+    """Arrays that give, for each operation, the state that it needs to find and the state that it leaves behind.
 
-    This is the array form of `Effect`, with one entry per operation. Each state is encoded as a number, and `NOTHING`
-    as `NO_STATE`. `matters` is False for operations that no linearization contains, such as failures that observed
-    nothing. `initial` is the number of the initial state, and `states` says how many state numbers there are.
+    For example, a cas from a to b requires a and produces b. Each state is encoded as a number. `NO_STATE` means "any
+    state" in `requires`, and "no change" in `produces`.
     """
 
     requires: Integers
     produces: Integers
+    # False for operations that the check can ignore, such as a failed write.
     matters: Flags
+    # The number that encodes the initial state.
     initial: int
+    # How many different state numbers there are.
     states: int
 
 
@@ -75,8 +82,10 @@ class ModelError(ValueError):
 class Model:
     """A sequential specification: defines which responses a single correct machine can give.
 
-    `step` may depend on an operation's `f`, `value`, `type` and `result`, and on whatever `identity` returns. An
-    operation of type `info` is indeterminate and has no result: `step` returns the state after it *if* it took effect.
+    The method `step` applies one operation to a state. It may use the operation's `f`, `value`, `type` and `result`. If
+    it needs anything else, such as the process ID, the method `identity` must return that data.
+
+    An operation of type `info` has no result and may not have happened. `step` should treat it as if it did happen.
     """
 
     name: str = ""
@@ -138,9 +147,12 @@ class Model:
         return None
 
     def assignment(self, columns: Columns) -> Assignment | None:
-        """Computes `effect` for many operations at once. Returns None if `effect` returns None for any of them.
+        """Does the work of the method `effect` for many operations at once, which is faster.
 
-        A subclass that overrides `effect` or `observes` must override this method too, or it will not be called.
+        Returns None if `effect` would return None for any of the operations.
+
+        If a subclass overrides `effect` or `observes`, the checker stops using the inherited `assignment`, which may no
+        longer match. Override `assignment` as well to keep the speedup.
         """
         return None
 
@@ -152,9 +164,10 @@ class Model:
         return None
 
     def observes(self, op: Op) -> bool:
-        """Returns whether a failed operation reveals the state, as a cas does when its error has the current value.
+        """Returns whether a failed operation still reveals something about the state.
 
-        Only such failed operations are passed to `step`.
+        For example, the error of a failed cas may report the value that the cas found. A failed operation is passed to
+        `step` only if this method returns True.
         """
         return False
 
@@ -198,9 +211,10 @@ class Model:
         return ""
 
     def doubtful(self, columns: Columns) -> Flags | None:
-        """Preselects the operations that may be malformed, so that `refuses` need not be called on all the others.
+        """Returns a boolean array that marks the operations that might be malformed. This speeds up validation.
 
-        Returns a boolean mask that includes every operation that `refuses` may reject, or None to validate all of them.
+        Only the marked operations are validated with `refuses`, so every malformed operation must be marked. The
+        default, None, means that every operation is validated.
         """
         return None
 
@@ -294,11 +308,11 @@ def _select_suspect_operations(history: History, model: Model) -> Iterable[Op]:
 
 
 def is_optimized_override_safe_to_use(model: type[Model], method_name: str, dependencies: set[str]) -> bool:
-    """Returns whether the model's override of the optional method `method_name` is safe to use.
+    """Returns whether the model has an up-to-date version of the optional fast method `method_name`.
 
-    For example, `assignment` is a vectorized copy of the logic in `effect`. If a subclass overrides only `effect`, the
-    inherited `assignment` is out of date and must not be used. `dependencies` names the methods that `method_name`
-    copies. The result is also False if the model does not override `method_name` at all.
+    A fast method repeats the logic of slower methods, which are named in `dependencies`. If a subclass overrides one of
+    the slower methods, the fast method that it inherits may give different results. So the answer is then False. It is
+    also False if the model has no fast method at all.
     """
     for cls in model.__mro__:
         if method_name in vars(cls):
@@ -329,7 +343,11 @@ def format_frozen_value(value: Hashable) -> str:
 
 
 def _format_map_key(key: Hashable) -> str:
-    """Formats a map key. Only identifiers lose their quotes, so that the keys "1" and 1 look different."""
+    """Formats a map key for a message.
+
+    A string such as "name" is printed without quotes. A string such as "1" keeps them, so that it does not look like
+    the number 1.
+    """
     if isinstance(key, str) and key.removeprefix(":").isidentifier():
         return key
     return format_frozen_value(key)

@@ -76,11 +76,13 @@ MODELS: dict[str, type[Model]] = {
 def make_model(name: str, init: Any = None, **options: Any) -> Model:
     """Creates the built-in model of this name, with an initial value and model-specific options.
 
-    If `init` is None, a register starts as nil and other objects start empty. If it is `Start.UNKNOWN`, the history is
-    valid if some initial value explains it. The option `meaning`, such as "add=old" or "delete=existed,cas=strict",
-    says what results mean if the history leaves that open.
+    If `init` is None, a register starts as nil and other objects start empty. If `init` is `Start.UNKNOWN`, any initial
+    value that explains the history is accepted.
 
-    Raises `ModelError` if there is no such model or option, or if the initial value does not fit the model.
+    The option `meaning` says how to read ambiguous results. For example, "add=old" says that an add returns the old
+    value. Several choices are separated by commas.
+
+    Raises `ModelError` for an unknown model or option, or an initial value that does not fit the model.
     """
     if name not in MODELS:
         hint = "".join(f"did you mean {match}? " for match in difflib.get_close_matches(name, MODELS, n=1))
@@ -145,19 +147,17 @@ _SAMPLE_SIZE = 1000
 
 
 def find_models_supporting_functions(functions: Collection[str]) -> list[str]:
-    """Returns the names of the most suitable models that support all of these functions.
-
-    Three preferences apply, in this order. A model that has the exact function names beats one that needs aliases. A
-    model that checks each key separately beats one that needs the whole history, which would mistake plain reads and
-    writes for transactions. Finally, the models in `_SECONDARY_MODELS` are returned only if no other model is left.
-    """
+    """Returns the names of the most suitable models that support all of these functions, such as read and write."""
     # Skip the `Versioned` model: it is recognized by version fields in the history, not by function names.
     models = {name: model for name, model in MODELS.items() if model is not Versioned}
     if "watch" not in functions:
         del models[Watch.name]
+    # Prefer models that use exactly these function names. Try aliases only if there is no such model.
     names = [name for name, model in models.items() if (model.functions | model.unfolds).issuperset(functions)]
     if not names:
         names = [name for name in models if _accepted_functions(name).issuperset(functions)]
+    # Prefer models that check each key separately. Otherwise a transaction model could be chosen for plain reads and
+    # writes.
     names = [name for name in names if not needs_whole_history(MODELS[name])] or names
     return [name for name in names if name not in _SECONDARY_MODELS] or names
 
@@ -226,7 +226,10 @@ def list_alternative_models(name: str, history: History) -> list[str]:
 
 
 def _accepted_functions(name: str) -> frozenset[str]:
-    """Returns a model's functions, including composite functions and aliases."""
+    """Returns all function names that a model accepts in a history.
+
+    This includes aliases, and functions such as `drain` that are split into simpler operations.
+    """
     model = MODELS[name]
     return model.functions | model.unfolds | model.aliases.keys()
 

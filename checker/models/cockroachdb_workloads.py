@@ -1,4 +1,7 @@
-"""Checks the order in which writes become visible: CockroachDB's comments and sequential, and TiDB's monotonic."""
+"""Checks three Jepsen workloads that test the order in which writes become visible.
+
+They are the "comments" and "sequential" workloads for CockroachDB, and the "monotonic" workload for TiDB.
+"""
 
 from __future__ import annotations
 
@@ -34,13 +37,11 @@ also see all rows that were acknowledged before that row's write began.
     def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
         """Checks that rows become visible in real-time order.
 
-        If row A was acknowledged before the write of row B began, a read that sees B must also see A. The later B's
-        write began, the more rows this demands. So for each read, only the visible row whose write began last is used
-        as B.
+        If row A was acknowledged before the write of row B began, a read that sees B must also see A.
         """
         writes = [op for op in operations if op.f == "write" and op.type != FAIL]
-        # If a row was written several times, any of those writes may have made it visible. Assume the first: the fewest
-        # other rows were acknowledged before it, so this cannot cause a false alarm.
+        # If a row was written several times, assume that the first write made it visible. This is the most lenient
+        # choice, because a read that sees the row then only has to see the rows acknowledged before that first write.
         first_writes: dict[Hashable, Op] = {}
         for op in writes:
             first_writes.setdefault(freeze(op.value), op)
@@ -57,6 +58,8 @@ also see all rows that were acknowledged before that row's write began.
                 return make_invalid_read_anomaly("unexpected", error, read)
             if not new_rows:
                 continue
+            # It is enough to check the newest row that the read saw, meaning the row whose write began last. Any row
+            # that was acknowledged before an older write began was also acknowledged before this one began.
             latest = max((first_writes[row] for row in new_rows), key=lambda write: write.invoked)
             if latest.invoked > (read.returned or 0):
                 error = f"holds {text_formatting.format_value(latest.value)}, whose write began only later"
@@ -102,7 +105,10 @@ order.
         return KeyAnalysis()
 
     def suits(self, history: History) -> bool:
-        """Returns whether the first successful read returned the requested key and a list of rows."""
+        """Returns whether the history looks like the "sequential" workload.
+
+        It does if the first successful read returned [key, rows] for the key that it requested.
+        """
         for op in history:
             if op.f == "read" and op.type == OK:
                 return _is_key_and_rows(op.result) and freeze(op.result[0]) == freeze(op.value)
@@ -142,7 +148,7 @@ increments in the same order.
     def judge(self, history: History, meter: BudgetMeter) -> Verdict:
         """Checks the history as read/write transactions, in which an increment reads n and writes n + 1.
 
-        The numbers also give the order of each key's versions.
+        A key's value only grows, so the values themselves show the order of the writes to that key.
         """
         return super().judge(History([*_to_register_transactions(history)]), meter)
 
@@ -153,12 +159,7 @@ increments in the same order.
 
 
 def _to_register_transactions(history: History) -> Iterator[Op]:
-    """Converts the increments and reads of TiDB's monotonic workload to read/write transactions on registers.
-
-    A client may read a number that no successful increment returned, for example because that increment timed out.
-    Every value that is read needs a write, so for each such number this first yields a made-up write with an unknown
-    outcome. A key's initial number needs none.
-    """
+    """Converts the increments and reads of TiDB's monotonic workload to read/write transactions on registers."""
     written: set[tuple[Hashable, int]] = set()
     observed: set[tuple[Hashable, int]] = set()
     for op in history:
@@ -171,6 +172,9 @@ def _to_register_transactions(history: History) -> Iterator[Op]:
     initial: dict[Hashable, int] = {}
     for key, number in observed | written:
         initial[key] = min(number, initial.get(key, number))
+    # A client may read a number that no successful increment returned, for example because the increment timed out. The
+    # transaction checker needs a write for every value that was read, except the initial value. So invent a write with
+    # an unknown outcome for each such number.
     for index, (key, number) in enumerate(sorted(observed - written, key=repr), 1):
         if number != initial[key]:
             write = ["w", key, number, number]
@@ -205,8 +209,9 @@ def _to_micro_operations(
         if count == 1:
             mops.append(["w", key, number, number])
         else:
-            # Two increments returned the same number, so an update was lost. The transaction checker that will report
-            # this needs every write of a key to have a different value. So write [number, count] instead of the number.
+            # Two increments returned the same number, so an update was lost. The transaction checker can report this
+            # only if all writes to a key have different values. So make the value unique: the second write of 7 becomes
+            # [7, 2].
             mops.append(["w", key, [number, count], number])
     return mops
 

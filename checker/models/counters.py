@@ -15,7 +15,8 @@ from .invariant_checker_base import InvariantModel, KeyAnalysis, make_invalid_re
 class Counter(BuiltInModel):
     """A counter: add an amount, which may be negative, and read the sum.
 
-    A failed add had no effect. `step` ignores the result of an add; `update_result_inference.py` decides what it means.
+    A failed add had no effect. This model ignores what an add returns, such as the new sum.
+    `update_result_inference.py` arranges for such results to be checked.
     """
 
     name = "counter"
@@ -41,7 +42,10 @@ class Counter(BuiltInModel):
         return op.f == "read" or op.value == 0
 
     def refuses(self, op: Op) -> str:
-        """Accepts only integers, because a floating-point sum depends on the order of its terms."""
+        """Returns an error message if an amount or a sum is not an integer, and otherwise an empty string.
+
+        Floats are not allowed, because a floating-point sum depends on the order of its terms.
+        """
         if op.f == "add" and not is_integer(op.value):
             return f"the amount of an add must be an integer, this is {op.value!r}"
         if op.f == "read" and op.type == OK and not is_integer(op.result):

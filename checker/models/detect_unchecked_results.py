@@ -1,4 +1,4 @@
-"""Finds the results and failures that a user-defined model does not check."""
+"""Finds the operation results and errors that a user-defined model ignores, so that the user can be told."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _PROBED_OPERATIONS = 256
 
 
 def find_unused_results(history: History, model: Model, meter: BudgetMeter) -> list[Ignored]:
-    """Returns the results and failures that a user-defined model does not check, for the verdict to list as ignored."""
+    """Returns notes that tell the user which operation results and errors a user-defined model did not check."""
     if type(model).step is Model.step:
         # The test below passes fake results to `step`. This model does not define `step`, so it cannot be tested.
         return []
@@ -43,7 +43,11 @@ def _has_result(op: Op) -> bool:
 
 
 def _functions_that_ignore_results(history: History, model: Model, meter: BudgetMeter) -> set[str]:
-    """Returns the functions whose results `step` ignores. This is tested by replaying the start of the history."""
+    """Returns the names of the functions, such as "put", whose results the model never looks at.
+
+    To find them, this replays the start of the history on the model, and also tries each call with fake results. If the
+    fakes never make a difference, the model ignores that function's results.
+    """
     operations = [strip_undeclared_fields(model, op) for op in islice(history, _PROBED_OPERATIONS)]
     undecided = {op.f for op in operations if _has_result(op)}
     ignoring: set[str] = set()

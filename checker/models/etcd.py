@@ -76,7 +76,11 @@ class EtcdModel(BuiltInModel):
     init: State = EtcdState()
 
     def judge(self, history: History, meter: BudgetMeter) -> Verdict | None:
-        """Returns a verdict if a watch is wrong or the history is incomplete. Otherwise the search decides."""
+        """Runs the checks that come before the linearizability search. Returns None if they pass.
+
+        The verdict is "invalid" if a watch delivered wrong events. It is "unknown" if the start of the history seems to
+        be missing.
+        """
         if all(op.f == WATCH_STREAM for op in history):
             raise HistoryError("it has only watches: name the report's folder, which also has the clients' requests")
         if incomplete := self._check_empty_start(history):
@@ -178,7 +182,10 @@ class EtcdModel(BuiltInModel):
         return all(step["Type"] == "range-operation" for branch in _BRANCHES for step in op.value.get(branch) or ())
 
     def narrowed(self, operations: Sequence[Op]) -> Model:
-        """Returns a model that uses the revisions in the responses to prune the search."""
+        """Returns an equivalent model that makes the linearizability search faster for these operations.
+
+        That model uses the revision numbers in etcd's responses to reject wrong orders early.
+        """
         return _NarrowedEtcd(self, operations)
 
     def describe(self, state: State) -> str:
@@ -201,14 +208,14 @@ class EtcdModel(BuiltInModel):
 
 
 class _NarrowedEtcd(EtcdModel):
-    """An etcd model that uses the revisions in one history's responses to speed up the search.
+    """An etcd model that speeds up the search by rejecting wrong orders of operations early.
 
-    It rejects early any order of operations that contradicts a recorded revision. It also keeps no snapshot of
-    revisions that no request reads.
+    etcd creates each revision only once, so the revisions in a history's responses give two rules:
 
-    Proof: each revision is created once. So an indeterminate operation cannot have created a revision that an
-    acknowledged update created. And if any response shows that a key was modified at a revision, the key must have that
-    value as soon as the revision is created.
+    - If an acknowledged update created revision 5, then a timed-out update cannot have created revision 5.
+    - If a read shows that x was set to "a" at revision 5, then the update that creates revision 5 must set x to "a".
+
+    To save memory, the model also keeps an old revision's contents only if some request reads that revision.
     """
 
     def __init__(self, model: EtcdModel, operations: Sequence[Op]) -> None:
@@ -229,8 +236,8 @@ class _NarrowedEtcd(EtcdModel):
         if op.f == RANGE:
             self._record_range(op.value, op.result)
         elif has_put or any(result.get("Deleted") for result in results):
-            # etcd creates a new revision for each transaction that changes something, and returns it in the response.
-            # Remember that this revision is taken, so that no timed-out operation can have created it.
+            # This transaction changed something, so it created the revision in its response. Record that revision, so
+            # that the search does not try to assign it to a timed-out operation.
             self._acknowledged_revisions.add(op.result.get("Revision") or 0)
         for step, result in zip(steps, results, strict=False):
             self._record_range(step.get("Range") or {}, result)
@@ -359,10 +366,12 @@ def _is_same_key_value_pair(expected: Mapping[str, Any], recorded: Mapping[str, 
 
 
 def to_register_operations(op: Op, model_name: str) -> list[Op] | None:
-    """Translates an etcd request into at most one operation on a register. Returns None for any other function.
+    """Translates an etcd request into a list with at most one register operation.
 
-    A register has no revisions, so conditions are not checked, and multi-key ranges and reads of old revisions are
-    dropped. Raises `HistoryError` for a request that only the model `etcd` can check.
+    A register has no revisions and only one key. So a transaction's conditions are not checked, and reads of key ranges
+    or old revisions are dropped.
+
+    Returns None if `op` is not an etcd request. Raises `HistoryError` if only the model `etcd` can check the request.
     """
     if op.f not in FUNCTIONS:
         return None

@@ -12,7 +12,10 @@ _FNV_PRIME = 0x01000193
 
 
 def hash_value_if_long(recorded_value: Mapping[str, Any] | None) -> Any:
-    """Returns a short value itself, and a long one as ("hash", hash), because responses record only its hash."""
+    """Returns the value unchanged if it is short, and the tuple ("hash", its hash) if it is long.
+
+    etcd's tests record only the hash of a long value in a response, so long values must be compared by hash.
+    """
     recorded_value = recorded_value or {}
     if recorded_value.get("Hash"):
         return ("hash", recorded_value["Hash"])

@@ -1,7 +1,10 @@
 """Checks the watches in a report of etcd's robustness tests against the requests in the same report.
 
-etcd's own validation replays the WAL. This check needs only what clients recorded (`checker/watches/`). It adds two
-guarantees of etcd: a response holds whole revisions, and `IsCreate` and `PrevValue` fit the key's last event.
+etcd's own validation replays the WAL, but this check needs only what the clients recorded. It runs the general watch
+checks in `checker/watches/`, and two more that are specific to etcd:
+
+- The events of one revision must not be split across two responses.
+- An event's fields `IsCreate` and `PrevValue` must agree with the previous event for the same key.
 """
 
 from __future__ import annotations
@@ -60,13 +63,14 @@ class RecordedResponse(msgspec.Struct, rename="pascal"):
     time: int = 0
 
     def __post_init__(self) -> None:
-        # Without a time, the events would seem to have arrived before their updates were sent.
+        # A missing `Time` field would count as time 0. The watch events in this response would then seem to arrive
+        # before the writes that caused them.
         if self.events and not self.time:
             raise ValueError("a response with events needs a `Time`")
 
 
 class RecordedWatch(msgspec.Struct, rename="pascal"):
-    """One object of `watch.json`. Go leaves out the fields that are false, 0 or empty."""
+    """One watch, as etcd's tests record it in `watch.json`. Fields that are false, 0 or empty may be missing there."""
 
     request: RecordedRequest
     responses: list[RecordedResponse] | None = None
@@ -85,7 +89,8 @@ def find_watch_anomalies(history: History, meter: BudgetMeter) -> list[WatchAnom
     log = ChangeLog([update for op in history if op.f == "transaction" for update in _list_updates(op)], streams, meter)
     found = list(log.anomalies)
     for (op, watch), stream in zip(watches, streams, strict=True):
-        # A key's last event says what the key holds only if the stream is otherwise correct.
+        # Check the events' previous values only if the watch has no other anomaly. If the watch skipped an event, for
+        # example, the next event's previous value would look wrong too.
         found += list(find_stream_anomalies(stream, log, meter)) or _find_wrong_previous_values(op, watch)
         found += _find_split_revisions(op, watch)
     return found
@@ -107,7 +112,10 @@ def _name_watch(watch: RecordedWatch) -> str:
 
 
 def _list_updates(op: Op) -> Iterator[KeyUpdate]:
-    """Yields the changes that a transaction made, or those of both branches if its outcome is unknown."""
+    """Yields the changes that an etcd transaction made.
+
+    If its outcome is unknown, either its "success" or its "failure" operations may have run, so both are included.
+    """
     response: Mapping[str, Any] = op.result or {}
     branches = ["OperationsOnSuccess", "OperationsOnFailure"]
     if op.type == OK:

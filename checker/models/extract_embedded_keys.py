@@ -1,4 +1,8 @@
-"""Handles histories with keys inside their values: ["x", 5] is written, and a read of "x" or ["x", nil] returns 5."""
+"""Handles histories that record the key as part of an operation's value, instead of in a separate field.
+
+For example, a write with the value ["x", 5] writes 5 to the key "x". A read of that key has the value "x" or ["x",
+nil].
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,10 @@ _LOOKUPS = _READS | frozenset({"delete", "dequeue", "pop"})
 
 
 def split_keys_from_values(history: History) -> History:
-    """Moves keys from the values into `Op.key`. Returns the same history unless every operation embeds a key."""
+    """Splits values such as ["x", 5] into the key "x" and the value 5.
+
+    The history is changed only if all of its operations record their key inside their value.
+    """
     functions = _LOOKUPS.intersection(history.functions())
     if not functions:
         return history
@@ -41,8 +48,8 @@ def split_keys_from_values(history: History) -> History:
 def _are_pairs_plain_values(lookups: Sequence[Op], updates: Sequence[Op]) -> bool:
     """Returns whether a written list such as ["x", 5] is itself the stored value, and not the key "x" with the value 5.
 
-    It is the stored value if reads return whole lists that were written, and some read returns a list whose first item
-    is not the key that it asked for.
+    Two things must hold. Every list that a read returned must have been written as a whole. And at least one returned
+    list must not start with the read's argument, as when a read of "y" returns ["x", 5].
     """
     written = {freeze(op.value) for op in updates}
     responses: set[tuple[Hashable, Any]] = {
@@ -74,11 +81,11 @@ def require_keys_on_reads(history: History, model: Model) -> None:
 
 
 def reject_keys_passed_as_read_arguments(history: History, model: Model) -> None:
-    """Raises `HistoryError` if a history seems to use several keys, but does not record them in a `key` field.
+    """Raises `HistoryError` if reads seem to name different keys, although the history has no `key` field.
 
-    The sign is that reads have different arguments, such as "x" and "y", that are never written or returned as values.
-    The checker has then treated all keys as one object, which can make a correct history look invalid. So this is
-    called before an "invalid" verdict is reported.
+    For example, reads ask for "x" and "y", but neither is ever written or returned as a value. The checker then treats
+    all keys as one register, which can make a correct history look invalid. So this test runs before an "invalid"
+    verdict is reported.
     """
     first_read = next((op for op in history if op.f in _READS), None)
     if not is_builtin_model(model) or first_read is None or first_read.value is None:
@@ -104,7 +111,10 @@ def reject_keys_passed_as_read_arguments(history: History, model: Model) -> None
 
 
 def _has_argument_distinct_from_result(op: Op) -> bool:
-    """Returns whether a successful read has a real argument. Some recorders just copy the result into the argument."""
+    """Returns whether a successful read has an argument that differs from its result, and so may be a key.
+
+    Some test clients just copy a read's result into its argument. Such an argument is not a key.
+    """
     return op.type == OK and op.value is not None and freeze(op.value) != freeze(op.result)
 
 

@@ -15,12 +15,11 @@ from .etcd_watches import WATCH_STREAM
 def normalize_history_functions(history: History, model: Model) -> History:
     """Renames the history's functions to the model's names, and splits composite operations into simple ones.
 
-    Returns the same object if there is nothing to change.
+    For example, the drain of a queue becomes a series of dequeues. If the drain ran alone, the dequeues keep their
+    order. If other operations ran at the same time, the dequeues are treated as concurrent with each other. That is a
+    weaker check, so the returned history then carries a warning.
 
-    A composite operation, such as the drain of a queue, is expanded into its parts, which run one after the other
-    between its invocation and its completion. If other operations have events in that interval, the history does not
-    show which parts came before those events. Each part then gets the whole interval, which drops the order among the
-    parts. The returned history has a warning about this weaker check.
+    Returns the same history object if there is nothing to change.
     """
     if model.functions.issuperset(history.functions()):
         return history
@@ -35,7 +34,10 @@ def normalize_history_functions(history: History, model: Model) -> History:
 
 
 def normalize_function_name(function_name: str, model: Model | None) -> str:
-    """Matches a function name without regard to case, as the table reader does: `PUT` is `put`, `getall` `getAll`."""
+    """Returns the model's spelling of a function name, ignoring case. For example, `PUT` becomes `put`.
+
+    A name that the model does not know is returned in lowercase.
+    """
     if model is None:
         return function_name.casefold()
     if function_name in model.functions:
@@ -49,7 +51,10 @@ def normalize_function_name(function_name: str, model: Model | None) -> str:
 
 
 def resolve_function_alias(op: Op, model: Model) -> Op:
-    """Returns the operation with the model's name for its function, and with the default argument if it has none."""
+    """Renames an operation's function to the name that the model uses.
+
+    A missing argument gets its default. For example, a counter's `increment` without an argument becomes `add` 1.
+    """
     if op.f in model.functions or op.f not in model.aliases:
         return op
     value = op.value
@@ -87,8 +92,8 @@ def _build_expanded_history(operations: Sequence[Op], expansions: Sequence[Seque
                 f"the {op.f} of process {op.process} ran concurrently with others, "
                 "so the order of its parts was not used"
             )
-        # The checker identifies an operation by the position of its invocation in the event order. So the parts of one
-        # operation must not share a position.
+        # An operation such as a drain is split into several dequeues here. Each must be invoked at a different position
+        # in the event order, because the checker uses that position to identify an operation.
         for index, part in enumerate(parts):
             if ran_alone:
                 expanded.append(_reposition_sub_operation(part, op, start + 2 * index, start + 2 * index + 1))
@@ -102,9 +107,9 @@ def _build_expanded_history(operations: Sequence[Op], expansions: Sequence[Seque
 
 
 def _reposition_sub_operation(part: Op, original: Op, invoked: int, returned: int | None) -> Op:
-    """Returns a sub-operation, such as one dequeue of a drain, with new positions in the event order.
+    """Returns a copy of `part`, such as one dequeue of a drain, with a new start and end.
 
-    It keeps the event indices of the whole operation, `original`, so that messages point to the recorded events.
+    The copy keeps the event numbers of `original` for use in messages, so that the user can find it in the input.
     """
     invoke_index = original.invoke_index
     if invoke_index is None:

@@ -31,9 +31,9 @@ def collect_history_warnings(history: History, model: Model, *, is_invalid: bool
 
 
 def collect_type_mismatch_warnings(history: History) -> list[str]:
-    """Warns if a result such as "1" occurs in requests only with another type, such as 1.
+    """Warns if a result differs from a requested value only in its type, as when 1 is written and "1" is read.
 
-    That is often the only reason why a history is invalid.
+    Such a mismatch is often the only reason why a history is invalid.
     """
     requested = _collect_nested_scalars(chain(_iter_field(history, "key"), _iter_field(history, "value")))
     only_returned = _collect_nested_scalars(_iter_field(history, "result")) - requested
@@ -67,7 +67,7 @@ def _iter_field(history: History, name: str) -> Iterator[Any]:
 def _collect_nested_scalars(values: Iterator[Any]) -> set[Hashable]:
     """Returns the set of all numbers, strings and booleans that occur in these values, at any depth.
 
-    Lists are flattened one level at a time, because a function call per element would take longer than the check.
+    For speed, this flattens many lists together, one level at a time, instead of recursing into each element.
     """
     leaves: set[Hashable] = set()
     while level := list(islice(values, _BATCH_SIZE)):

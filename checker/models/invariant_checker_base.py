@@ -1,7 +1,7 @@
 """Base class for models that check invariants of the responses, as Jepsen's workloads do, instead of linearizability.
 
-Such a model analyzes all operations of a key together and reports anomalies. An anomaly is either forbidden, which
-makes the history invalid, or allowed. An allowed anomaly becomes a warning that names the option which forbids it.
+Such a model looks at all operations of a key together, and reports anomalies such as a lost element. A forbidden
+anomaly makes the history invalid. An allowed anomaly only causes a warning.
 """
 
 from __future__ import annotations
@@ -57,9 +57,8 @@ def make_invalid_read_anomaly(kind: str, error: str, *operations: Op) -> KeyAnal
 class InvariantModel(BuiltInModel):
     """Base class for models that look for anomalies in each key's operations, instead of searching for an order.
 
-    A subclass that defines `step` can also offer the option `linearizable`, which runs the linearizability search
-    instead. Two flags only hold for the anomaly check, so that option turns them off: `waits` (later events can make an
-    invalid prefix valid) and `any_start` (any initial value is accepted).
+    A subclass that defines `step` can also accept the option `linearizable`. With that option, the history is checked
+    for linearizability instead.
     """
 
     algorithm = "answers"
@@ -68,6 +67,7 @@ class InvariantModel(BuiltInModel):
     def __init__(self, init: Any = None, name: str = "", *, linearizable: bool = False) -> None:
         super().__init__(init, name)
         self.linearizable = linearizable
+        # These two flags describe the anomaly check, so turn them off when linearizability is checked instead.
         self.waits &= not linearizable
         self.any_start &= not linearizable
 
@@ -76,7 +76,11 @@ class InvariantModel(BuiltInModel):
         raise NotImplementedError
 
     def judge(self, history: History, meter: BudgetMeter) -> Verdict | None:
-        """Combines the analyses of all keys into one verdict. Returns None if `linearizable` is set."""
+        """Checks each key for anomalies, and combines the results into one verdict.
+
+        With the option `linearizable`, this returns None, which tells the caller to run the linearizability search
+        instead.
+        """
         if self.linearizable:
             return None
         by_key: dict[Hashable, list[Op]] = {}
@@ -107,7 +111,10 @@ class InvariantModel(BuiltInModel):
 
 
 def _add_anomalies(verdict: Verdict, analyses: Mapping[Hashable, KeyAnalysis]) -> None:
-    """Counts all anomalies in the verdict, warns about the allowed ones, and explains the earliest forbidden one."""
+    """Adds the anomalies of all keys to `verdict`, with a count for each kind.
+
+    Each allowed anomaly becomes a warning. The earliest forbidden anomaly becomes the verdict's explanation.
+    """
     forbidden: list[tuple[Hashable, KeyAnomaly]] = []
     for key, analysis in analyses.items():
         for anomaly in analysis.anomalies:

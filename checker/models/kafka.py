@@ -1,30 +1,25 @@
 """Checks Jepsen's kafka workload: messages are sent to keys (partitions), get offsets, and are polled in order.
 
-An operation is a list of micro-operations. `["send", key, message]` completes as `["send", key, [offset, message]]`,
-and `["poll"]` as `["poll", {key: [[offset, message], ...]}]`. Each message is sent only once. An operation that has a
-key is a single send or poll on that key, and holds just the message or the polled pairs. Such a poll may seek to an
-offset, and then returns everything from that offset on.
+Each message is sent only once. An operation is a list of sends and polls:
+
+- `["send", key, message]` completes as `["send", key, [offset, message]]`.
+- `["poll"]` completes as `["poll", {key: [[offset, message], ...]}]`.
 
 The anomalies have Jepsen's names:
 
-- inconsistent-offsets: one offset of a key holds two messages.
-- duplicate: a message has two offsets in its key.
-- unexpected, G1a: a polled message was never sent, or its send failed.
-- lost-write: a committed message was never polled although a later one of its key was, or it is missing from polls of
-  the whole log.
+- inconsistent-offsets: two messages of a key have the same offset.
+- duplicate: one message has two offsets.
+- unexpected: a polled message was never sent.
+- G1a: a polled message comes from a send that failed.
+- lost-write: polls went past a committed message without returning it, or a poll of the whole log lacks it.
 - precommitted-read: an operation polled a message that it sent itself.
-- int-nonmonotonic-poll, int-poll-skip: within one operation, the polls of a key went backwards or skipped a message.
-- nonmonotonic-poll, poll-skip: the same between consecutive operations of a process.
-- int-nonmonotonic-send, nonmonotonic-send: the offsets of sends did not increase within an operation, or a process.
-- G1c, G1c-realtime: operations form a cycle in which each polled what the next one sent, without or with real-time
-  edges.
+- nonmonotonic-poll: a process polled a message that does not come after the last one that it polled.
+- poll-skip: a process skipped a message between two polled messages.
+- nonmonotonic-send: a process's sends to a key did not get increasing offsets.
+- G1c: operations form a cycle in which each one polled a message that the next one sent.
+- G1c-realtime: a poll returned a message that depends on an operation that began after the poll completed.
 
-Failed and indeterminate operations carry information too. The messages that they polled existed, because consumers
-only receive committed messages. The offsets of an indeterminate operation's sends count if any of its messages was
-polled, because then the whole operation committed.
-
-A subscribing consumer shares keys with others and can be rebalanced at any time, so in a history with `subscribe`,
-polls may skip and go backwards. Messages after the last polled one only cause a warning: no consumer read that far.
+The prefix "int-", as in int-poll-skip, means that the anomaly happened within a single operation.
 """
 
 from __future__ import annotations
@@ -77,7 +72,7 @@ class Kafka(InvariantModel):
     waits = True  # The verdict must wait for the end of the history: a message that looks lost may still be polled.
 
     def partition(self, op: Op) -> Hashable:
-        """Puts all keys into one object, because an operation may touch several."""
+        """Returns None, so that all keys are checked together. One operation may use several keys."""
         return None
 
     def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
@@ -148,6 +143,8 @@ def _get_completed_micro_operations(op: Op) -> Any:
 
 def _to_micro_operations(op: Op, payload: Any) -> Any:
     """Converts the value or result of `op` to a list of micro-operations, such as `[["send", key, message]]`."""
+    # An operation with its own key field is a single send or poll. It records just the message, or just the polled
+    # [offset, message] pairs.
     if op.key is None or op.f not in {"send", "poll"}:
         return payload
     if op.f == "send":
@@ -206,6 +203,8 @@ class _LogIndex:
         self._witnesses: dict[str, dict[int, dict[Hashable, Op]]] = defaultdict(lambda: defaultdict(dict))
         self.offsets_by_message: dict[_MessageId, set[int]] = defaultdict(set)
         for op, sent, polled, is_committed in transactions:
+            # A send counts only if it committed. A poll counts even if its operation failed or timed out, because
+            # consumers only receive committed messages.
             if is_committed:
                 self._add_messages(op, sent)
             self._add_messages(op, polled)
@@ -306,10 +305,10 @@ class _PollIndex:
             for op, *_ in transactions
             if _is_seeking_poll(op) and op.type == OK
         }
-        # The messages that count as still being in the log at the end. They were returned by a poll that read the whole
-        # log, or by any poll that began after the last such read.
+        # The messages known to be still in the log at the end. These are the messages returned by a poll that read the
+        # whole log, or by any poll that began after the last whole-log poll.
         self.survivors: set[_MessageId] = set()
-        # For each key, the highest offset that a successful operation polled, and that operation.
+        # Maps each key to a pair: the highest offset that was successfully polled, and the operation that polled it.
         self.highest_offsets: dict[str, tuple[int, Op]] = {}
         for op, _, polled, _ in transactions:
             for key, _, value in polled:
@@ -325,8 +324,10 @@ class _PollIndex:
 def _find_lost_writes(transactions: Sequence[_KafkaTransaction], logs: _LogIndex) -> Iterator[KeyAnomaly]:
     """Finds committed messages that were lost from the log.
 
-    A message is lost if a later read of the whole log lacks it, or if no poll returned it although one got as far as
-    its offset. If no poll got that far, nothing is proved, so such messages are counted but not reported as lost.
+    A message is lost if a later poll read the whole log and did not return the message. It is also lost if it was never
+    polled, although some poll reached or passed its offset.
+
+    Messages beyond the highest polled offset only cause a warning, because no consumer read that far.
     """
     polls = _PollIndex(transactions, logs)
     unseen_count = 0
@@ -375,6 +376,8 @@ def _find_order_anomalies(
     operations: Sequence[Op], transactions: Sequence[_KafkaTransaction], logs: _LogIndex
 ) -> Iterator[KeyAnomaly]:
     """Checks that each process sends and polls a key at increasing offsets, and that its polls skip no message."""
+    # A consumer that subscribes shares keys with other consumers, and Kafka can reassign the keys at any time. Polls
+    # may then legally skip messages or go backwards.
     may_rebalance = any(op.f == "subscribe" for op in operations)
     successful = {transaction.op.invoked: transaction for transaction in transactions if transaction.op.type == OK}
     # For each process, the last message that it sent and the last that it polled on each key, with their operations.
@@ -445,9 +448,9 @@ def _check_consecutive_messages(
 def _find_cycles(transactions: Sequence[_KafkaTransaction], meter: BudgetMeter) -> Iterator[KeyAnomaly]:
     """Checks that the operations have an order in which each message is sent before it is polled.
 
-    Each operation takes effect at one point in its interval, and not before the operations whose messages it polled.
-    The earliest possible points therefore follow from a topological order. If such a point comes after the operation's
-    completion, that is G1c-realtime. If there is no topological order, that is G1c.
+    There are two ways to fail. In G1c, operations form a cycle in which each one polled a message from the next. In
+    G1c-realtime, an operation completed before an operation that it depends on had even begun. A depends on B if A
+    polled a message from B, directly or through a chain of operations.
     """
     dependencies = _write_read_dependencies(transactions)
     sorter = TopologicalSorter(dependencies)
@@ -456,9 +459,11 @@ def _find_cycles(transactions: Sequence[_KafkaTransaction], meter: BudgetMeter) 
         sorter.prepare()
     except CycleError as error:
         cycle = error.args[1][:0:-1]  # The slice reverses the cycle and drops its repeated first node.
-    # For each transaction: the earliest position at which it can take effect, and which transaction forces that.
+    # A transaction cannot take effect before it was invoked, or before the senders of the messages that it polled. This
+    # maps each transaction to the earliest possible time, and to the transaction whose invocation sets that time.
     earliest: dict[int, tuple[int, int]] = {}
-    # Visits the transactions in topological order. Those in or after a cycle are never ready.
+    # Visit each transaction after all transactions that it depends on. The loop never reaches a transaction that is in
+    # a cycle or depends on one.
     while ready := sorter.get_ready():
         for index in meter.iter_with_budget(ready):
             op = transactions[index].op
@@ -473,8 +478,8 @@ def _find_cycles(transactions: Sequence[_KafkaTransaction], meter: BudgetMeter) 
                 f"that process {cause.process} began only {text_formatting.format_invocation_time(cause)}"
             )
             yield KeyAnomaly("G1c-realtime", text, [cause, op])
-            # Continue as if this transaction had taken effect when it was invoked. Otherwise, every transaction that
-            # polled its messages could be reported for the same anomaly.
+            # Report this too-early poll only once. Reset the transaction's earliest time to its own invocation, or else
+            # the transactions that polled its messages could be reported as too early as well.
             earliest[index] = op.invoked, index
         sorter.done(*ready)
     if cycle:

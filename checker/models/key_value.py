@@ -16,7 +16,8 @@ class KeyValue(Register):
     """A key-value store with get, put, delete, cas and append. Append adds an element to a list, and treats a missing \
 key as an empty list.
 
-    A cas that fails with the error ["cas-mismatch", actual] observes `actual`. An append to a non-list cannot succeed.
+    A cas that fails with the error ["cas-mismatch", actual] counts as a read of the value `actual`. An append to a
+    value that is not a list cannot succeed.
     """
 
     name = "key-value"
@@ -39,9 +40,9 @@ key as an empty list.
         return super().effect(op)
 
     def narrowed(self, operations: Sequence[Op]) -> Model:
-        """Returns a model that uses one state for all lists that no operation of this history can observe.
+        """Returns an equivalent model that treats all lists that can never match a read or a cas as one state.
 
-        Without this optimization, k concurrent appends produce k! states.
+        This speeds up the search. Without it, k concurrent appends produce k! states.
         """
         if any(op.f == "append" for op in operations):
             return _NarrowedKeyValue(self, operations)
@@ -49,13 +50,12 @@ key as an empty list.
 
 
 class _NarrowedKeyValue(ObservedPrefixModel, KeyValue):
-    """A key-value model with fewer states, which speeds up the search.
+    """A key-value model that speeds up the search by merging the lists that can never match a read or a cas.
 
-    If a list is not a prefix of any list that the history observes, no further appends can make it match one. All such
-    lists share one state.
+    For example, suppose that the only read returned [1, 2]. No appends can turn [2] or [2, 1] into that list, so both
+    count as the same state. `string_key_value._NarrowedStrings` does the same for strings, and explains why it is safe.
 
-    The proof is the same as for `string_key_value._NarrowedStrings`. Values other than lists are never merged, because
-    they reject appends.
+    Values that are not lists stay separate from that state, because an append to them is illegal.
     """
 
     def __init__(self, model: KeyValue, operations: Sequence[Op]) -> None:

@@ -129,10 +129,11 @@ class FencingLock(_LockModel):
     """A lock that only its holder can release. Each acquire returns a fencing token, an integer greater than all \
 earlier tokens.
 
-    The holder is the process. The state is a pair: () or (holder,), and the last token or None.
+    The process that acquired the lock holds it. The state is (holders, last token), where `holders` is an empty tuple
+    if the lock is free.
 
-    The token of an indeterminate acquire is unknown, so the model assumes the lowest possible one, the last token
-    plus 1. This is safe: every continuation that is legal after a higher token is also legal after the lowest.
+    If an acquire timed out, its token is unknown, and the model assumes the last token plus 1. This lowest possible
+    token allows the most later tokens, so it cannot cause a false alarm.
     """
 
     name = "fencing-lock"
@@ -173,10 +174,10 @@ earlier tokens.
         return text
 
     def refuses(self, op: Op) -> str:
-        # An acquire that completed as `ok` must return an integer token. But many clients record a refused acquire as
-        # `ok` with the result false, so false is accepted too, if both of these conditions hold:
-        # - The history comes from another tool (`op.workload` is not set). Splitbrain records a refusal as `fail`.
-        # - The model is the built-in one. For a user's subclass, the checker does not interpret false as a refusal.
+        # An `ok` acquire must return an integer token. The result false is accepted too, because many clients record a
+        # refused acquire that way. There are two exceptions:
+        # - Splitbrain's own histories, which set `op.workload`, always record a refusal as `fail`.
+        # - For a user-defined subclass, the checker does not translate false into a refusal.
         is_refusal = op.result is False and not op.workload and is_builtin_model(self)
         if op.f == "acquire" and op.type == OK and not is_integer(op.result) and not is_refusal:
             return f"an acquire must return its token, an integer, this is {op.result!r}"
@@ -186,9 +187,10 @@ earlier tokens.
 class Semaphore(_LockModel):
     """A semaphore with `init` permits. Only a client that holds a permit can release one.
 
-    The holder is the operation's value if it has one, else its process. The state lists a holder once for each permit
-    that it has. If the number of permits is not given, there may be enough for every acquire to succeed. So then only
-    releases are checked.
+    An operation's value names the client. If there is no value, the process is the client. The state lists each client
+    once per permit that it holds.
+
+    If the number of permits is not given, every acquire is allowed, and only releases are checked.
     """
 
     any_start = True

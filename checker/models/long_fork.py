@@ -19,12 +19,9 @@ _WriteOrder = dict[tuple[Hashable, Hashable], Op]
 class LongFork(BuiltInModel):
     """Jepsen's long-fork workload: each key is written once, and transactions read several keys.
 
-    A long fork consists of two keys x and y, a read that saw x but not y, and another that saw y but not x. Parallel
-    snapshot isolation allows this, and snapshot isolation forbids it (Sovran et al., SOSP 2011). The cycle can also
-    span more than two keys. Real-time order is not checked.
-
-    A transaction's read of its own write says nothing about its snapshot. For example, [write x, read x, read y as nil]
-    together with the same transaction for y and x is write skew, which snapshot isolation allows.
+    A long fork is a pair of reads that disagree on the order of two writes. One read sees x but not y, and the other
+    sees y but not x. Longer cycles over more keys count too. Snapshot isolation forbids this, but parallel snapshot
+    isolation allows it (Sovran et al., SOSP 2011). Real-time order is not checked.
     """
 
     name = "long-fork"
@@ -43,6 +40,9 @@ class LongFork(BuiltInModel):
         for op in history:
             if op.type != OK:
                 continue
+            # Leave out a transaction's reads of its own writes, which do not come from its snapshot. For example, A
+            # writes x and B writes y, and each then reads both keys and sees only its own write. That is write skew and
+            # not a long fork, and snapshot isolation allows it.
             snapshot, internal_error = _external_reads(op)
             meter.spend(1 + len(snapshot) * len(snapshot))
             for key, value in snapshot.items():

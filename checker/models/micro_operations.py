@@ -1,6 +1,6 @@
 """Validates the micro-operations of a transaction, and checks that its completion matches its invocation.
 
-Like `Model.refuses`, which they serve, these functions return an error message, or an empty string if all is well.
+The public functions return an error message, or an empty string if there is no error.
 """
 
 from __future__ import annotations

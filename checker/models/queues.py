@@ -23,20 +23,22 @@ EMPTY = "empty"
 
 
 class QueueMarker(enum.Enum):
-    """A special entry in the model's list of queued elements. It stands for something other than one known element."""
+    """A placeholder that the model stores in the list of queued elements, where it does not track an exact element."""
 
-    # Stands for an element that is never removed, and for all elements behind it. This reduces the number of states.
+    # This marker replaces an element that is never removed, together with all elements queued behind it. None of them
+    # can ever come out, so the search need not track them.
     STUCK = "an element that nobody takes"
-    # Marks an indeterminate dequeue in an `UnorderedQueue`. It may have removed any one element before the marker.
+    # This marker records a timed-out dequeue from an unordered queue. The dequeue may have removed any one element that
+    # was enqueued earlier, or none.
     TAKEN = "one of these, or none"
 
 
 class ElementContainer(BuiltInModel):
     """Base class of queues and stacks. The state lists the elements in the order in which they would be removed.
 
-    A "put" is an enqueue or a push, and a "take" is a dequeue or a pop. A take returns an element, or nil if the
-    container is empty. A take that fails with the error "empty" also observes an empty container; other failures
-    observe nothing. An indeterminate take removes the next element, if it takes effect.
+    In the code, "put" means enqueue or push, and "take" means dequeue or pop. A take from an empty container returns
+    nil or fails with the error "empty". Other failures are ignored. A take that timed out either removed the next
+    element or did nothing.
     """
 
     init: tuple[Hashable, ...] = ()
@@ -86,15 +88,16 @@ class ElementContainer(BuiltInModel):
         return op.f == self.takes and isinstance(error, str) and error.removeprefix(":") == EMPTY
 
     def narrowed(self, operations: Sequence[Op]) -> Model:
-        """Returns a model with fewer states: it forgets the first element that is never removed, and all after it.
+        """Returns an equivalent model that speeds up the search by forgetting elements that can never come out.
 
-        Proof: in every order of these operations that element stays in the container, and so do the elements after it
-        in a queue, or below it in a stack. All that matters about them is that the container is not empty.
+        For example, suppose that a queue holds [1, 2, 3] and that no dequeue in the history returns 2. Then 2 stays
+        forever and blocks 3. The model only needs to remember that something is left after 1. The same holds for a
+        stack.
         """
         takes = [op for op in operations if op.f == self.takes and op.type != FAIL]
         if any(op.type == INFO for op in takes):
             # A dequeue or pop that timed out may have removed any element. So no element is known to stay forever, and
-            # the optimization does not apply.
+            # the model must keep track of all of them.
             return self
         model = copy.copy(self)
         model.taken_elements = frozenset(freeze(op.result) for op in takes)
@@ -114,7 +117,10 @@ class ElementContainer(BuiltInModel):
         return state
 
     def refuses(self, op: Op) -> str:
-        """Rejects nil as an element, because a dequeue or pop returns nil to say that the container is empty."""
+        """Returns an error message if the inserted element is nil, and otherwise an empty string.
+
+        A dequeue or pop returns nil to say that the container is empty, so nil cannot be an element.
+        """
         if op.f == self.puts and op.value is None:
             return f"{op.f} needs an element"
         return ""
@@ -136,9 +142,10 @@ class DrainableQueue(ElementContainer):
     takes = "dequeue"
 
     def unfolded(self, op: Op, operations: Sequence[Op]) -> Sequence[Op] | None:
-        """Expands a drain into one dequeue for each element that it returned, and a last one that found none.
+        """Splits a drain into one dequeue per returned element, and a final dequeue that finds the queue empty.
 
-        An indeterminate drain may have removed every element that was ever in the queue.
+        A drain that timed out may have removed any number of elements. So it becomes one timed-out dequeue for every
+        element that was ever in the queue.
         """
         if op.f != "drain":
             return None
@@ -151,7 +158,8 @@ class DrainableQueue(ElementContainer):
         elif isinstance(op.result, list | tuple):
             results = list(op.result)
         else:
-            return None  # The result is malformed. Leave the drain unexpanded, so that validation rejects it.
+            # The result is malformed. Do not split the drain into dequeues, so that validation later rejects it.
+            return None
         if op.type == OK:
             results.append(None)
         return [msgspec.structs.replace(dequeue, result=result) for result in results]
@@ -166,9 +174,10 @@ class Queue(DrainableQueue):
         return (*state, element)
 
     def suits(self, history: History) -> bool:
-        """Returns whether this model is a good guess for the history, which it is not if the history drains the queue.
+        """Returns whether a FIFO queue is a good guess for the history's model.
 
-        A test that ends with a drain usually only looks for lost elements, and does not expect FIFO order.
+        The answer is no if the history has a `drain`. Such a test usually only looks for lost elements, and does not
+        expect FIFO order.
         """
         return "drain" not in history.functions()
 
@@ -190,14 +199,14 @@ class UnorderedQueue(DrainableQueue):
     """A queue whose dequeue may return any element. On an empty queue, dequeue returns nil or fails with the error \
 "empty".
 
-    An indeterminate dequeue removed one of the elements that were in the queue, or none. The model does not choose
-    which. It appends a `TAKEN` marker to the state instead, and each marker can account for one element before it when
-    a later dequeue finds the queue empty.
+    A dequeue that timed out may have removed any one element, or none. The model does not guess which, and only adds a
+    `TAKEN` marker to its state. If the queue is later found empty, each marker can explain the disappearance of one
+    element that was enqueued before the marker was added.
     """
 
     name = "unordered-queue"
-    # True if no dequeue in the history timed out. A dequeue that finds the queue empty then cannot change the model's
-    # state, which lets the search skip work. The method `narrowed` sets this before a search.
+    # True if no dequeue in the history timed out. The method `narrowed` sets this flag before a search. It lets the
+    # search treat a dequeue from an empty queue as a read, which saves work.
     all_dequeues_completed = False
 
     def parse_initial_value(self, init: Any) -> State | None:
@@ -218,24 +227,24 @@ class UnorderedQueue(DrainableQueue):
         element = freeze(op.result)
         if element not in state:
             return None
-        # If the element is in the queue several times, remove the copy that was enqueued last. A timed-out dequeue can
-        # only have taken elements that were enqueued before it, so keeping the older copies rules out the fewest
-        # orders.
+        # If the element is in the queue several times, remove the newest copy. This is the most lenient choice. If the
+        # remaining copy is never dequeued, a timed-out dequeue must explain its loss. That works only if the copy was
+        # enqueued before the timed-out dequeue, so an older copy is easier to explain.
         index = len(state) - 1 - state[::-1].index(element)
         return _canonical_state(state[:index] + state[index + 1 :])
 
     def readonly(self, op: Op) -> bool:
-        """Returns True for a dequeue that found the queue empty, provided that no dequeue has an unknown outcome.
+        """Returns whether the operation is a dequeue that found the queue empty and leaves the model's state unchanged.
 
-        Otherwise, finding the queue empty changes the state: it shows that those dequeues removed the remaining
-        elements.
+        The answer is always False if some dequeue in the history timed out. An empty queue can then reveal that the
+        timed-out dequeue removed an element, so the model has to update its state.
         """
         return self.all_dequeues_completed and self.is_empty_response(op)
 
     def narrowed(self, operations: Sequence[Op]) -> Model:
-        """Returns a copy of the model that knows whether any of these dequeues timed out.
+        """Returns a copy of the model that knows whether `operations` contains a dequeue that timed out.
 
-        If none did, a dequeue that finds the queue empty counts as read-only, which speeds up the search.
+        If there is none, the search can treat a dequeue from an empty queue as a read, which is faster.
         """
         model = copy.copy(self)
         model.all_dequeues_completed = not any(op.f == self.takes and op.type == INFO for op in operations)
@@ -249,8 +258,9 @@ class UnorderedQueue(DrainableQueue):
 def _canonical_state(state: tuple[Hashable, ...]) -> tuple[Hashable, ...]:
     """Normalizes the state of an unordered queue, so that equivalent states compare equal.
 
-    A `TAKEN` marker records a dequeue with an unknown outcome. The elements between two markers are sorted, and a
-    marker is dropped if no earlier element is left for it to remove.
+    The state lists the elements, with a `TAKEN` marker wherever a dequeue timed out. The order of the elements between
+    two markers does not matter, so they are sorted. A marker is dropped if the queue may already have been empty at
+    that point. For example, (2, 1, TAKEN, TAKEN, TAKEN) becomes (1, 2, TAKEN, TAKEN).
     """
     items: list[Hashable] = []
     group: list[Hashable] = []
@@ -267,9 +277,10 @@ def _canonical_state(state: tuple[Hashable, ...]) -> tuple[Hashable, ...]:
 
 
 def _may_be_empty(state: Sequence[Hashable]) -> bool:
-    """Returns whether dequeues with an unknown outcome may have emptied the queue.
+    """Returns whether timed-out dequeues may have removed all elements from the queue.
 
-    Each such dequeue left a `TAKEN` marker in the state, and can have removed one element before that marker.
+    Each timed-out dequeue appears in `state` as a `TAKEN` marker, and may have removed one element listed to its left.
+    For example, (1, TAKEN) may be empty, but (TAKEN, 1) cannot be.
     """
     free_markers = 0
     for item in reversed(state):
@@ -286,9 +297,10 @@ class TotalQueue(InvariantModel, UnorderedQueue):
     """Jepsen's total-queue: the queue is drained at the end. Every acknowledged element must be dequeued, and every \
 dequeued element must have been enqueued.
 
-    As in Jepsen, an element may be dequeued more than once, unless `linearizable` is set. An element is lost if it was
-    never dequeued, although a dequeue or a drain found the queue empty after its enqueue was acknowledged. The verdict
-    is unknown if the queue was never seen empty, or if an indeterminate dequeue may have removed the element.
+    As in Jepsen, an element may be dequeued more than once, unless `linearizable` is set.
+
+    An acknowledged element that never came out is lost if a later dequeue found the queue empty. The verdict is unknown
+    if no later dequeue found the queue empty, or if timed-out dequeues may have taken the missing elements.
     """
 
     name = "total-queue"

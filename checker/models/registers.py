@@ -23,8 +23,10 @@ _UNUSED_CODE = -2
 class Register(BuiltInModel):
     """A single value with read, write, cas (whose value is [expected, new]) and delete (which sets it to nil).
 
-    A cas that fails with the error ["cas-mismatch", actual] observes `actual`. Other failures are ignored, as in
-    Knossos and Porcupine. A state is a tuple of one frozen value, because None is a valid value but not a valid state.
+    A cas that fails with the error ["cas-mismatch", actual] counts as a read of the value `actual`. Other failures are
+    ignored, as in Knossos and Porcupine.
+
+    The state is the tuple (value,). A bare value would not work for nil, because `step` returns None to mean "illegal".
     """
 
     name = "register"
@@ -44,9 +46,7 @@ class Register(BuiltInModel):
     def effect(self, op: Op) -> Effect | None:
         """Returns the value that the operation requires the register to hold, and the value that it leaves there.
 
-        A failed cas that reports the value it found acts as a read of that value. The result is None for a read that
-        did not succeed, and for a failed cas that reports no value. It is also None for a cas that failed although it
-        found the expected value, which is never legal.
+        Returns None if the operation reveals nothing, like a read that timed out, or if it is impossible.
         """
         if op.f in {"read", "get"}:
             if op.type != OK:
@@ -61,15 +61,17 @@ class Register(BuiltInModel):
             return Effect((freeze(expected),), (freeze(new),))
         if not self.observes(op):
             return None
+        # A failed cas that reports the value it found acts as a read of that value. If the value is the expected one,
+        # the cas should have succeeded, so the failure is impossible.
         actual = freeze(op.error[1])
         if actual == freeze(expected):
             return None
         return Effect((actual,), NOTHING)
 
     def assignment(self, columns: Columns) -> Assignment | None:
-        """Computes `effect` for all operations at once, as arrays.
+        """Returns arrays with the value that each operation needs the register to hold, and the value that it writes.
 
-        A state is encoded as its index in `columns.values`.
+        Each value is encoded as its index in `columns.values`.
         """
         values = columns.values
         first_of_pair, second_of_pair = values.element_codes()
@@ -83,13 +85,15 @@ class Register(BuiltInModel):
         is_mismatch = is_failed & is_cas & (error_tags >= 0) & (error_tags == mismatch_code)
         expected = np.where(is_cas, first_of_pair[columns.value], columns.result)
         actual = np.where(is_mismatch, second_of_pair[columns.error], expected)
-        # A cas that failed although it saw the expected value is illegal in every state. An `Effect` cannot say that.
+        # A cas that failed although it found the expected value is never legal. The returned arrays cannot express
+        # "never legal", so return None if there is such a cas.
         is_contradictory = is_mismatch & (actual == expected)
         if is_contradictory.any() or not (is_read | is_write | is_delete | is_cas).all():
             return None
         initial = values.find_code(thaw(self.init[0]))
         if initial is None:
-            # No operation mentions the initial value, so give it a new state number.
+            # Values are encoded by their index in `values`. The initial value is not listed there, so use the next free
+            # index.
             initial = len(values)
         written = np.where(is_cas, second_of_pair[columns.value], np.where(is_write, columns.value, NONE_CODE))
         return Assignment(
@@ -101,9 +105,10 @@ class Register(BuiltInModel):
         )
 
     def suits(self, history: History) -> bool:
-        """Returns False if the history looks like one of transactions, or of a set or list.
+        """Returns whether a register is a good guess for the history's model.
 
-        A set or list is recognized by reads that return collections, although only scalars are written.
+        The answer is no if the history has transactions. It is also no if clients write single values but read back
+        collections, because that suggests a set or a list.
         """
         has_read_collection = False
         for op in history:
@@ -139,8 +144,8 @@ class Register(BuiltInModel):
     def doubtful(self, columns: Columns) -> Flags:
         """Returns a boolean array that marks the operations that may be malformed, so that only those are validated.
 
-        It marks each cas whose value is not [expected, new]. For a user-defined subclass it also marks each cas that
-        returned false, which `refuses` rejects there.
+        A cas is marked if its value is not [expected, new]. If the model is a user-defined subclass, a cas is also
+        marked if it returned false, because such a cas must be recorded as `fail`.
         """
         first_of_pair, _ = columns.values.element_codes()
         is_malformed = first_of_pair[columns.value] < 0
@@ -152,8 +157,8 @@ class Register(BuiltInModel):
     def refuses(self, op: Op) -> str:
         if op.f == "cas" and not (isinstance(op.value, list | tuple) and len(op.value) == 2):
             return f"the value of a cas must be [expected, new], this is {op.value!r}"
-        # For built-in models, the checker works out that a cas that returned false was refused. It does not do that for
-        # a user's subclass, which would wrongly apply the cas. So ask the user to record it as a failure.
+        # With a built-in model, the checker treats an `ok` cas with the result false as failed. A user-defined subclass
+        # does not get this translation, and would wrongly apply the cas. So ask the user to record the cas as `fail`.
         if op.f == "cas" and op.type == OK and op.result is False and not is_builtin_model(self):
             return "it returned false, so it changed nothing: record its type as fail"
         return ""

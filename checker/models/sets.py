@@ -37,9 +37,7 @@ class _SetModel(BuiltInModel):
 class ElementSet(_SetModel):
     """A set with add, remove and contains. Add and remove may return whether they changed the set.
 
-    Operations on different elements do not affect each other, so each element's operations are checked separately. Such
-    a check has only two states: the element is present, or it is absent. Both are represented as the initial set, with
-    that element added or removed.
+    Operations on different elements do not affect each other, so each element is checked separately.
 
     An operation that completed as `fail` had no effect, and says nothing about the set. So an add that finds its
     element already present should be recorded as `ok` with the result false, not as `fail`.
@@ -70,13 +68,15 @@ class ElementSet(_SetModel):
         return op.f != "contains" and _boolean_result(op) is None
 
     def effect(self, op: Op) -> Effect | None:
-        """Returns the state that the operation requires and the state that it leaves.
+        """Returns the state that the operation needs to find, and the state that it leaves behind.
 
-        An add or a remove returns true if it changed the set. For example, an add that returned true requires the
-        element to be absent, and one that returned false requires it to be present.
+        For example, an add with the result true needs the element to be absent, and leaves it present. An add with the
+        result false needs the element to be present already.
         """
         result = _boolean_result(op)
         element = freeze(op.value)
+        # Each element is checked separately, so only two states occur: the initial set with this element, and without
+        # it.
         present = self.init | {element}
         absent = self.init - {element}
         if op.f == "contains":
@@ -125,8 +125,9 @@ class GrowOnlySet(_SetModel):
 
     name = "grow-only-set"
     functions = frozenset({"add", "read"})
-    # The elements that at least one read returned. The method `narrowed` sets this before a search, to reduce the
-    # number of states: once any other element is added, no read can match, so all such sets count as one state.
+    # The elements that at least one read returned. The method `narrowed` sets this before a search. Once an element
+    # that no read returned has been added, no later read can be legal, so the search can stop tracking the set's
+    # contents.
     observed_elements: frozenset[Hashable] | None = None
 
     def step(self, state: State, op: Op) -> State | None:
@@ -155,10 +156,10 @@ class GrowOnlySet(_SetModel):
         return not any(is_integer(op.result) and op.result not in (0, 1, op.value) for op in history)
 
     def narrowed(self, operations: Sequence[Op]) -> Model:
-        """Returns a model with fewer states: all sets that hold an element which no read returns share one state.
+        """Returns an equivalent model that speeds up the search by merging the sets that no read can match.
 
-        Proof: elements are never removed, so once such an element is in the set, every later read is illegal, whatever
-        else the set contains.
+        For example, suppose that no read returns 7. Elements are never removed, so every read after add(7) is illegal,
+        whatever else the set contains. All sets that contain 7 can therefore share one state.
         """
         reads = (op for op in operations if op.f == "read" and op.type == OK)
         model = copy.copy(self)
@@ -179,8 +180,8 @@ def get_elements_returned_by_read(op: Op) -> tuple[Hashable, ...]:
 class _ElementTimeline(NamedTuple):
     """The operations that show whether one element of a set was lost.
 
-    The check compares the last read that contains the element with the last read that lacks it. Reads can run
-    concurrently, so "last" needs a definition: it means the read that was invoked last, whenever that read completed.
+    The check compares the last read that contains the element with the last read that lacks it. Reads are ordered by
+    when they were invoked, not by when they completed.
     """
 
     add: Op
@@ -192,10 +193,13 @@ class _ElementTimeline(NamedTuple):
 class FullSet(InvariantModel, GrowOnlySet):
     """Jepsen's set-full: a grow-only set that is read throughout the test. No acknowledged element may be lost.
 
-    An element is known once its add, or a read that contains it, has completed. It is lost if the last read after that
-    lacks it. It is stale if such a read lacks it and a later read contains it again. Lost elements are forbidden. As in
-    Jepsen, stale elements are allowed, unless `linearizable` is set. If the last read contains no added element,
-    nothing was tested, and the verdict is unknown.
+    An element must be in the set once its add has been acknowledged, or once a read has returned it. If a later read
+    lacks the element, there are two cases:
+
+    - If the element never reappears, it is lost, and the history is invalid.
+    - If the element reappears, the read was stale. As in Jepsen, that is allowed unless `linearizable` is set.
+
+    If the last read contains none of the added elements, a history without losses gets the verdict "unknown".
     """
 
     name = "set-full"
@@ -204,7 +208,8 @@ class FullSet(InvariantModel, GrowOnlySet):
     aliases: ClassVar[Mapping[str, str]] = {"broadcast": "add"}
     options = frozenset({"linearizable"})
     waits = True
-    any_start = True  # The set need not start empty, because only elements that the history adds are checked.
+    # Elements that the history never adds cannot make it invalid, so the set may have any initial contents.
+    any_start = True
 
     def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
         """Compares, for each element, the last read that contains it with the last read that lacks it."""
@@ -275,10 +280,10 @@ def _index_adds(operations: Sequence[Op]) -> dict[Hashable, Op]:
 
 
 def _build_timelines(adds: Mapping[Hashable, Op], reads: Sequence[Op], meter: BudgetMeter) -> list[_ElementTimeline]:
-    """Returns the timeline of each added element, in time linear in the total size of the reads.
+    """Finds, for each added element, when it was first confirmed and which reads last contained it and lacked it.
 
-    `reads` is in the order of invocation. A read that completed before an add was invoked says nothing about that
-    add's element.
+    A read is ignored for an element if it completed before that element's add was invoked. `reads` must be in
+    invocation order. The running time is linear in the total size of the reads.
     """
     known = {element: op for element, op in adds.items() if op.type == OK}
     last_present: dict[Hashable, Op] = {}
@@ -311,8 +316,8 @@ def _build_timelines(adds: Mapping[Hashable, Op], reads: Sequence[Op], meter: Bu
 def _pick_example_element(timelines: Sequence[_ElementTimeline]) -> tuple[Op, Op, Op]:
     """Picks one lost or stale element as the example for the report.
 
-    Returns its add, the operation that proved it was in the set, and the last read that lacks it. The element for which
-    this read came first is chosen.
+    Returns three operations: the element's add, the operation that proved it was in the set, and the last read that
+    lacks it. The chosen element is the one for which the third operation is earliest.
     """
     examples = []
     for add, known, _, absent in timelines:

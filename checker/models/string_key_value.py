@@ -50,9 +50,9 @@ reads as the empty string.
         return op.f in {"put", "delete"}
 
     def narrowed(self, operations: Sequence[Op]) -> Model:
-        """Returns a model that uses one state for all strings that no operation of this history can observe.
+        """Returns an equivalent model that treats all strings that can never match a get or a cas as one state.
 
-        Without this optimization, k concurrent appends produce k! states.
+        This speeds up the search. Without it, k concurrent appends produce k! states.
         """
         observed = {op.result or "" for op in operations if op.f == "get" and op.type == OK}
         observed |= {op.value[0] or "" for op in operations if op.f == "cas"}
@@ -64,7 +64,7 @@ reads as the empty string.
         return not any(self.refuses(op) for op in islice(with_values, _SAMPLE_SIZE))
 
     def refuses(self, op: Op) -> str:
-        """Accepts only strings and nil. Nothing is converted, so 0 and "0" are different."""
+        """Returns an error message if a value is neither a string nor nil, and otherwise an empty string."""
         if op.f == "cas":
             is_pair = isinstance(op.value, list | tuple) and len(op.value) == 2
             if not is_pair or not all(isinstance(argument, str | None) for argument in op.value):
@@ -80,8 +80,8 @@ reads as the empty string.
 class ObservedPrefixModel(BuiltInModel):
     """Mixin that speeds up the search for models whose values grow by appends.
 
-    A value is "unobservable" if it is not a prefix of any value that a get returned or a cas expected. All such values
-    behave alike, so they are merged into the one state `unobservable`.
+    Some values can never match a get or a cas in the history, even after more appends. For example, "b" can never
+    become "ab". All such values are replaced by the one state `unobservable`.
     """
 
     unobservable: State = ("a value", "that nobody sees")
@@ -98,21 +98,22 @@ class ObservedPrefixModel(BuiltInModel):
         return self.narrow_state(after)
 
     def narrow_state(self, state: State) -> State:
-        """Returns `state`, unless no get or cas in the history could match it, even after more appends.
+        """Replaces a value that can never match a get or a cas with the placeholder `unobservable`.
 
-        All such values behave alike, so they are replaced by the one placeholder `unobservable` to speed up the search.
+        A value that can still match, perhaps after more appends, is returned unchanged. Using one placeholder for all
+        other values gives the search fewer states to explore.
         """
         raise NotImplementedError
 
 
 class _NarrowedStrings(ObservedPrefixModel, KeyValueStrings):
-    """A string model with fewer states, which speeds up the search.
+    """A string model that speeds up the search by merging the strings that can never match a get or a cas.
 
-    A string is "observed" if a get returned it or a cas expected it. All strings that are not a prefix of an observed
-    string share one state. For example, if only "ab" is observed, then "b" and "ba" are the same state.
+    For example, suppose that the only get returned "ab". No appends can turn "b" or "ba" into "ab", so both count as
+    the same state.
 
-    Proof: such a string equals no observed one, and appends only make it longer. So until the next put or delete, every
-    get and cas is illegal, whichever string it is. The state after a put or delete does not depend on it either.
+    Merging is safe because these strings all behave alike. Every get and cas is illegal until a put or a delete
+    replaces the string, and then the old string no longer matters.
     """
 
     def __init__(self, model: KeyValueStrings, sorted_observations: Sequence[str]) -> None:

@@ -23,10 +23,11 @@ _SAMPLE_SIZE = 10_000
 class DependencyGraphModel(BuiltInModel):
     """Checks transactions with unique values by looking for cycles in their dependency graph, as Elle does.
 
-    `consistency` names the consistency model that must hold, as in Elle (see
-    `checker.transactions.consistency_models`). `linearizable_keys` assumes that each key is linearizable by itself, so
-    that its versions follow real-time order. A read or write may have the store's revision of its version as a fourth
-    item, as in `["w", "x", 1, 1042]`. The versions are then ordered by their revisions.
+    `consistency` names the consistency model to check, using Elle's names. Set `linearizable_keys` to assume that each
+    key on its own is linearizable.
+
+    A read or write may have a fourth item: the revision at which the store wrote that value. For example, `["w", "x",
+    1, 1042]` wrote 1 to x at revision 1042. The revisions then give the order of the writes to each key.
     """
 
     functions = frozenset({"txn", "read", "write"})
@@ -47,13 +48,14 @@ class DependencyGraphModel(BuiltInModel):
         self.linearizable_keys = linearizable_keys
 
     def suits(self, history: History) -> bool:
-        """Returns whether a sample of the transactions fits this model.
+        """Returns whether the first transactions of the history fit this model.
 
-        They may contain only reads and the functions in `self.updates`, and must not write a value to a key twice.
+        Each step must be a read or this model's kind of update, such as an append. The same value must not be written
+        to the same key twice.
         """
         if type(self).judge is not DependencyGraphModel.judge:
-            # This subclass first converts the history to transactions in its own `judge`. The recorded operations need
-            # not look like transactions yet, so the test below does not apply.
+            # A subclass that overrides `judge`, such as `Monotonic`, converts the recorded operations to transactions
+            # itself. So do not require them to look like transactions already.
             return True
         versions = set()
         for op in islice(history, _SAMPLE_SIZE):
@@ -99,9 +101,10 @@ reads.
 class Transactions(Model):
     """Transactions of reads, writes and appends on several keys, checked for strict serializability by a search.
 
-    This model suits small histories, and does not need unique values. The state holds the written keys and their
-    values as sorted pairs. Keys that are connected by a chain of transactions form one object; `prepared` finds these
-    groups.
+    This model tries possible orders of the transactions, so it suits only small histories. Unlike Elle, it does not
+    need unique values. Transactions that share no keys, directly or through other transactions, are checked separately.
+
+    The state is a sorted tuple of (key, value) pairs.
     """
 
     functions = frozenset({"txn", "read", "write"})
@@ -118,7 +121,10 @@ class Transactions(Model):
         self.init = tuple(sorted(((freeze(key), freeze(value)) for key, value in init.items()), key=repr))
 
     def prepared(self, history: History) -> Model:
-        """Groups the keys that transactions connect, using union-find."""
+        """Returns a copy of the model in which the keys are split into groups that can be checked separately.
+
+        Two keys are in the same group if one transaction uses both, or if a chain of transactions links them.
+        """
         parents: dict[Hashable, Hashable] = {}
 
         def find_root(key: Hashable) -> Hashable:
@@ -147,9 +153,9 @@ class Transactions(Model):
         ]
 
     def partition(self, op: Op) -> Hashable:
-        """Returns the ID of the group of keys that the transaction touches, or None if it is empty.
+        """Returns the ID of the group of keys that the transaction uses, or None if the transaction has no steps.
 
-        Keys are in the same group if transactions connect them. Each group is checked separately.
+        Keys that occur in the same transaction are in the same group. Each group is checked separately.
         """
         if self._group_by_key is None or not op.value:
             return None

@@ -22,12 +22,12 @@ from .string_key_value import KeyValueStrings
 
 
 class _UnrevealedState(msgspec.Struct, frozen=True):
-    """The state of an object whose initial value is unknown, until a response reveals the value.
+    """The state of an object before any response has revealed its unknown initial value.
 
-    For a counter or a list, `updates` holds what has been added so far. For example, it is 5 after adds of 2 and 3, and
-    the counter's value is the unknown initial value plus 5. For other objects it is None.
+    For a counter or a collection, `updates` holds what has been added so far. For example, after add(2) and add(3),
+    `updates` is 5. For other objects, `updates` is None.
 
-    This class is not a NamedTuple, because it would then compare equal to (None,), the state of a register that is nil.
+    This class is not a NamedTuple, because the tuple (None,) is already the state of a register that holds nil.
     """
 
     updates: State
@@ -76,10 +76,11 @@ _ACCUMULATING_MODELS: Mapping[type[Model], _InferState] = {
 
 
 class UnknownInitModel(Model):
-    """Wraps a model so that it can start in any state.
+    """Wraps a model so that its initial value may be anything.
 
-    In a register, the first operation that depends on the value, such as a read or a cas, reveals it. The same holds
-    for any model that defines `effect`. If updates accumulate, as in a counter or a list, the first read reveals it.
+    The wrapper learns the value from the first operation that depends on it. For example, if a register's first
+    operation is a read that returns 7, the register must have started as 7. For a counter or a list, the wrapper
+    collects the updates until the first read.
     """
 
     def __init__(self, model: Model) -> None:
@@ -138,8 +139,8 @@ class UnknownInitModel(Model):
     def _step_accumulating(self, infer_state: _InferState, state: _UnrevealedState, op: Op) -> State | None:
         """Applies an operation to a counter or collection whose initial value is still unknown.
 
-        An add or an append is remembered in `state.updates`. A read reveals the real value, and a write replaces it, so
-        both return an ordinary state.
+        An add or an append is remembered in `state.updates`. After a read or a plain write the value is known, so the
+        returned state is a normal state of the wrapped model.
         """
         if self.model.blind(op):
             return self.model.step(state.updates, op)
@@ -153,17 +154,17 @@ class UnknownInitModel(Model):
         return self.model.step(before, op)
 
     def readonly(self, op: Op) -> bool:
-        """Returns whether the operation leaves the model's state unchanged, which here only a timed-out read does.
+        """Returns whether the operation leaves the model's state unchanged. Only a read that timed out qualifies.
 
-        The model can learn the unknown initial value from a completed read, and that changes its state.
+        A completed read may reveal the unknown initial value, and the model records that value in its state.
         """
         return op.type == INFO and self.model.readonly(op)
 
     def effect(self, op: Op) -> Effect | None:
-        """Returns the state that a plain write or similar update leaves behind, as an `Effect`, and otherwise None.
+        """Returns the `Effect` of an operation that ignores the old value, such as a plain write, and otherwise None.
 
-        An operation such as a read cannot be described by one required state here, because it is also legal while the
-        value is still unknown.
+        An `Effect` can require only one state. A read of 7 is legal in two: "the value is 7" and "the value is still
+        unknown". So reads have no `Effect` in this model.
         """
         if self._infer_state is not None:
             return None
@@ -173,12 +174,7 @@ class UnknownInitModel(Model):
         return None
 
     def narrowed(self, operations: Sequence[Op]) -> Model:
-        """Returns a plain model with a fixed initial value, if that gives the same verdict for these operations.
-
-        There are two such cases. First, an operation observed a value and completed before any write of that value
-        began. That value must be the initial one. Second, some update completed before any operation that observes the
-        value began. Then the initial value does not matter.
-        """
+        """Returns a plain model with a fixed initial value, if that gives the same verdict for these operations."""
         if self._infer_state is not None:
             return self
         observers: list[tuple[Op, State]] = []
@@ -196,11 +192,14 @@ class UnknownInitModel(Model):
                 first_invocations.setdefault(effect.produces, op.invoked)
                 if op.returned is not None:
                     first_update_end = min(first_update_end, op.returned)
+        # If an operation saw a value and completed before any write of that value began, it saw the initial value.
         for op, required in observers:
             if op.returned is not None and first_invocations.get(required, op.returned) >= op.returned:
                 model = copy.copy(self.model)
                 model.init = required
                 return model.narrowed(operations)
+        # If some update completed before the first read or cas began, nothing can have seen the initial value. Any
+        # initial value then gives the same verdict.
         if any(op.invoked < first_update_end for op, _ in observers):
             return self
         return self.model.narrowed(operations)

@@ -13,10 +13,11 @@ from .update_result_meanings import Meaning
 class ResultCheckingModel(Model):
     """Wraps a model to also check what updates returned, such as the previous value from a put.
 
-    `checked_meanings` says what the results of each function mean. All other operations go to the wrapped model.
+    `checked_meanings` maps a function name, such as "put", to the rule for checking its results. Other operations are
+    passed to the wrapped model.
 
-    The specialized algorithms for queues, stacks and so on ignore these results. They are selected by the model's
-    class, so they are never used for this wrapper.
+    The fast algorithms for queues and stacks would ignore these results. The checker picks those algorithms by the
+    model's class, so it never uses them for this wrapper.
     """
 
     def __init__(self, model: Model, checked_meanings: Mapping[str, Meaning]) -> None:
@@ -39,8 +40,9 @@ class ResultCheckingModel(Model):
 
     def readonly(self, op: Op) -> bool:
         if self.is_refusal(op):
-            # A refused update does not change the stored value. But if the initial value is unknown, the model can
-            # learn it from the refusal, which changes the model's own state.
+            # A rejected update, such as a failed cas, does not change the stored value. But its result may reveal an
+            # unknown initial value, for example the value that the cas found. The model then records that value in its
+            # state.
             return not isinstance(self.model, UnknownInitModel)
         return self.model.readonly(op)
 

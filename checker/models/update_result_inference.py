@@ -1,15 +1,13 @@
-"""Works out what the values that updates returned mean, since clients differ in what they record.
+"""Works out how to interpret the results of updates, which differ from one client to another.
 
 For example, if a counter's add(1) returned 5, then 5 may be the sum before the add or the sum after it.
 
-The `step` of a built-in model ignores the results of such updates, and the fast algorithms rely on that. Nothing is
-lost if each result is null or a copy of the argument, as in Jepsen's and Splitbrain's histories. Such a history is
-checked as it is.
+In Jepsen's and Splitbrain's histories, such a result is null or a copy of the argument, so there is nothing to check.
+The built-in models and the fast algorithms therefore ignore these results.
 
-For other histories, `list_result_interpretations` finds the meanings that fit the results of each update function. It
-returns one interpretation of the history for each way to pick one meaning per function. If a meaning says something
-about the state, as "the new sum" does, `ResultCheckingModel` wraps the model so that the search checks the results too.
-Results that fit no known meaning are not checked, and the verdict lists them as ignored.
+For other histories, `list_result_interpretations` lists every interpretation that fits the recorded results. If an
+interpretation involves the stored value, as "the new sum" does, the search checks the results too. If none fits, the
+verdict reports that the results were ignored.
 """
 
 from __future__ import annotations
@@ -162,7 +160,10 @@ def _index_by_name(options: Sequence[Meaning]) -> dict[str, Meaning]:
 
 
 def _is_conditional_update(options: Sequence[Meaning]) -> bool:
-    """Returns whether a function is a conditional update, such as a cas, judging by its possible result meanings."""
+    """Returns whether an update is conditional, like a cas, given the possible interpretations of its result.
+
+    It is conditional if one interpretation is "false means that the condition did not hold".
+    """
     return any(meaning.name == _STRICT.name for meaning in options)
 
 
@@ -184,8 +185,8 @@ def _is_fencing_token_result(model: Model, op: Op) -> bool:
     """Returns whether the operation acquired a fencing lock and returned a token."""
     if not isinstance(model, FencingLock) or op.f != "acquire" or parse_success_flag(op.result) is False:
         return False
-    # In Splitbrain's own runs, which set `op.workload`, 0 is a token like any other. Other tools may use 0 for
-    # "refused".
+    # An acquire that returns 0 is ambiguous, because other tools may use 0 for "refused". In Splitbrain's own
+    # histories, which set `op.workload`, 0 is always a real fencing token.
     return op.result != 0 or bool(op.workload)
 
 
@@ -265,10 +266,10 @@ def list_result_interpretations(raw_history: History, history: History, model: M
 def _select_meanings_per_function(
     history: History, model: Model, functions: Sequence[str]
 ) -> tuple[dict[str, ResultSample], dict[str, list[Meaning]]]:
-    """Works out what the results of each function could mean.
+    """Works out how the results of each kind of update, such as put or cas, could be interpreted.
 
-    Returns two dicts, keyed by function: its successful calls, and the meanings that fit their results. The second dict
-    omits functions whose results carry no information.
+    Returns two dicts, both keyed by function name. The first holds the function's successful calls. The second lists
+    the interpretations that fit their results, and omits functions whose results say nothing.
     """
     operations = list(history)
     samples = {}
@@ -287,8 +288,8 @@ def _find_evident_refusals(sample: ResultSample) -> list[Op]:
     refusals = [op for op in sample.calls if _is_refusal(op)]
     if refusals or sample.calls[0].f != "acquire":
         return refusals
-    # An acquire that returns null was normally refused. But some clients return null on success. Assume that if a
-    # client released the lock after getting null, or if there are more releases than the other acquires can explain.
+    # An acquire that returns null was normally refused, but some clients return null on success. There are two signs of
+    # such a client: it releases the lock after getting null, or the history has more releases than non-null acquires.
     nulls = [op for op in sample.calls if op.result is None]
     possible_acquires = sum(op.f == "acquire" and op.type != FAIL for op in sample.operations) - len(nulls)
     releases = sum(op.f == "release" and op.type == OK and not _is_refusal(op) for op in sample.operations)
@@ -324,24 +325,28 @@ def _is_refusal(op: Op) -> bool:
 
 
 def _is_fallback_meaning(meaning: Meaning, options: Sequence[Meaning]) -> bool:
-    """Returns whether `meaning` is a lenient interpretation of the results, and `options` also has a strict one."""
+    """Returns whether this interpretation of the results should be tried only as a last resort.
+
+    That is the case if it is marked as lenient (it checks less), and `options` offers a stricter one.
+    """
     return meaning.is_fallback and not all(option.is_fallback for option in options)
 
 
 def _is_guessed_meaning(options: Sequence[Meaning]) -> bool:
-    """Returns whether the checker had to guess what the results mean, so that the verdict must state its assumption.
+    """Returns whether the checker has to guess what an update's results mean. The verdict then states the guess.
 
-    `options` are the meanings that fit the results. It is a guess if several fit, not counting the lenient ones that
-    are only a last resort, or if numbers such as 200 may be taken for HTTP statuses.
+    `options` lists the interpretations that fit the results. A guess is needed if more than one fits, not counting
+    those marked `is_fallback`. Reading numbers as HTTP statuses always counts as a guess.
     """
     return _HTTP in options or sum(not meaning.is_fallback for meaning in options) > 1
 
 
 def _list_ignored_counter_results(history: History, model: Model, interpreted: Sequence[str]) -> list[Ignored]:
-    """Returns a note for the verdict that the results of a counter's adds were not checked.
+    """Returns a note that tells the user that the results of a counter's adds were not checked.
 
-    This applies if each add returned its own argument, so the results were taken for mere copies. They could also be
-    the new sum: if two adds of 1 both returned 1, an update was lost, and the check would have missed it.
+    The note is needed if every add returned its own argument, because the checker then assumes that the results are
+    just copies. But they could also be the new sum. In that case, two calls of add(1) that both return 1 would show a
+    lost update.
     """
     if not isinstance(_unwrap_model(model), Counter) or "add" in interpreted or history.workloads():
         return []
@@ -350,7 +355,10 @@ def _list_ignored_counter_results(history: History, model: Model, interpreted: S
 
 
 def _select_meanings_for_function(f: str, sample: ResultSample) -> list[Meaning]:
-    """Returns the possible meanings of the results of function `f`. The list is empty if they carry no information."""
+    """Lists the ways to interpret the results of the function `f`, such as "old value" or "success flag".
+
+    Returns an empty list if the results say nothing, for example because they are all "OK".
+    """
     options = list_candidate_meanings_per_update(sample.model)[f]
     informative = [
         op for op in sample.calls if op.result is not None and not _is_fencing_token_result(sample.model, op)
@@ -377,19 +385,17 @@ def _build_interpretation(
     samples: Mapping[str, ResultSample],
     relaxations: dict[Hashable, Interpretation],
 ) -> Interpretation:
-    """Builds the history and the model to check, assuming that each function's results have the `chosen` meaning.
+    """Builds the history and the model to check, for one choice of how to interpret the results of updates.
 
-    It also builds a simpler version, which uses the results only to tell which updates took effect, and does not
-    compare them with the model's state. Different meanings often give the same simpler version, so `relaxations` caches
-    it.
+    `chosen` gives the interpretation for each function, such as "put returns the previous value".
     """
     choices = [MeaningChoice(f, meaning.name, meaning.clause.format(f=f)) for f, meaning in chosen.items()]
     ignored = []
-    # A call recorded as `ok` may have a result, such as false, which shows that it failed or may have failed. These two
-    # dicts map such calls, by `Op.invoked`, to the corrected type, `fail` or `info`:
-    # - `outcomes` has all of them. It is used for the simpler version of the history.
-    # - `excused` has only those whose result says nothing about the state. In the full version, the others stay `ok`,
-    #   so that the model can check, for example, whether a refusal was justified.
+    # A call recorded as `ok` may have a result, such as false, which shows that it failed or may have failed.
+    # `outcomes` maps each such call, by `Op.invoked`, to its real type: `fail` or `info`.
+    #
+    # `excused` is like `outcomes`, but leaves out the calls whose result the model will check. For example, a cas that
+    # returned false may stay `ok`, so that the model can check that the values really differed.
     excused: dict[int, str] = {}
     outcomes: dict[int, str] = {}
     checked_meanings: dict[str, Meaning] = {}
@@ -406,6 +412,8 @@ def _build_interpretation(
                 excused[op.invoked] = INFO
         if any(meaning.needs_check(op) and op.invoked not in excused for op in calls):
             checked_meanings[f] = meaning
+    # Also build a simpler form of the history, which uses the results only to tell which updates took effect. Different
+    # interpretations often give the same simpler form, so `relaxations` caches it.
     signature = frozenset(outcomes.items())
     if signature not in relaxations:
         relaxations[signature] = Interpretation(_replace_operation_outcomes(history, outcomes), model)

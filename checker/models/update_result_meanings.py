@@ -1,10 +1,8 @@
 """Defines what the result of an update can mean: a success flag, the previous value, the new length, and so on.
 
-Clients record whatever their store's API returns, and a history does not say which API that was. Each `Meaning` is one
-possibility. It tests whether the recorded results look as it expects, and then checks them against the state.
-
-If a result is the stored value, it is checked as a read of the underlying model. So it cannot disagree with that model
-about what a read would return.
+Clients record whatever their store's API returns, and a history does not say which API that was. Each subclass of
+`Meaning` is one possible interpretation. It can test whether the recorded results have the right form, such as all
+booleans. Many subclasses can also check each result against the model's state.
 """
 
 from __future__ import annotations
@@ -54,7 +52,7 @@ def _parse_flag_or_status_code(result: Any) -> bool | None:
 
 
 class ResultSample(NamedTuple):
-    """The successful calls of one function, with the history and the model that they belong to."""
+    """All successful calls of one kind of update, such as every put, together with the whole history and the model."""
 
     calls: Sequence[Op]
     operations: Sequence[Op]
@@ -71,20 +69,20 @@ class ResultSample(NamedTuple):
 
 
 class Meaning:
-    """One way to interpret the results of an update function, such as "a put returns the previous value".
+    """One way to interpret the results of an update, such as "a put returns the previous value".
 
-    This base class ignores the results. `name` is the value that `--meaning` takes, and `clause` completes the sentence
-    "The history is valid if ...".
-
-    `is_fallback` marks a lenient meaning, which checks less than the others; see `Interpretation`. Unless
-    `uses_results` is set, the verdict lists the results as ignored. `checks_state` is set if `step` compares them with
-    the state.
+    This base class stands for "the results are ignored".
     """
 
+    # The user selects this interpretation by passing this name to `--meaning`.
     name = "ignored"
+    # This text completes the sentence "The history is valid if ...".
     clause = "the results of {f} are ignored"
+    # True for a lenient interpretation, which checks less and is therefore tried only as a last resort.
     is_fallback = False
+    # If this is False, the verdict tells the user that the results were ignored.
     uses_results = False
+    # True if the method `step` compares each result with the model's state.
     checks_state = False
 
     def fits(self, sample: ResultSample) -> bool:
@@ -92,7 +90,10 @@ class Meaning:
         return False
 
     def can_interpret_results(self, sample: ResultSample) -> bool:
-        """Returns whether this meaning is possible for the recorded results. `fits` also requires it to be likely."""
+        """Returns whether the recorded results can be interpreted in this way at all.
+
+        This test applies when the user chooses the interpretation. When the checker has to guess, it uses `fits`.
+        """
         return True
 
     def needs_check(self, op: Op) -> bool:
@@ -104,7 +105,10 @@ class Meaning:
         return OK
 
     def find_uninformative_refusals(self, sample: ResultSample) -> list[Op]:
-        """Returns the refused calls that count as ordinary failures, and are not checked against the model's state."""
+        """Returns the calls that the store rejected for an unknown reason, for example by just returning false.
+
+        The checker treats these calls as failed, and does not check whether the store was right to reject them.
+        """
         if self.checks_state:
             return []
         return [op for op in sample.calls if self.outcome(op) == FAIL]
@@ -127,8 +131,8 @@ class OpaqueStatus(Meaning):
         if not all(map(is_integer, results)):
             return False
         if sample.has_null_result and sample.calls[0].f != "append":
-            # A status code is never null. Numbers mixed with nulls are more likely previous values, with null for a
-            # missing key.
+            # Some of these writes returned a number and others null, so the numbers are probably not status codes. They
+            # are more likely the previous values, with null for a key that did not exist.
             return False
         calls = [op for op in sample.calls if op.result is not None]
         are_bytes_written = all(isinstance(op.value, str) and op.result == len(op.value.encode()) for op in calls)
@@ -184,7 +188,10 @@ class Success(Meaning):
 
 
 class HttpStatus(Meaning):
-    """Treats the results as HTTP statuses, including errors. A success may also be null or an acknowledgement."""
+    """Interprets an update's integer result as an HTTP status, such as 200 for success or 409 for failure.
+
+    A result such as null or "OK" counts as a success.
+    """
 
     name = "http"
     clause = "{f} returns an HTTP status"
@@ -195,8 +202,9 @@ class HttpStatus(Meaning):
         if not USUAL_STATUSES.issuperset(codes) or all(http_status_to_outcome(code) == OK for code in codes):
             return False
         if sample.calls[0].f in {"cas", "acquire", "release"} and StrictCondition().fits(sample):
-            # The results can also be read as "the condition held" or "it did not". Prefer that meaning,
-            # `StrictCondition`, because it also checks that the condition was really false whenever a call was refused.
+            # Results such as 200 and 412 from a cas or a lock are better treated as "the condition held" and "the
+            # condition did not hold". `StrictCondition` does that, and also checks that each rejection was justified.
+            # So leave them to that class.
             return False
         return self.can_interpret_results(sample)
 
@@ -216,9 +224,10 @@ def is_result_equal_to_argument(op: Op) -> bool:
 
 
 class EchoedArgument(Meaning):
-    """Assumes that an update simply returns its argument.
+    """Interprets an update's result as a copy of its argument.
 
-    This matters when the argument looks like a failure: a write of the value false that returns false has succeeded.
+    For example, if write(false) returns false, the result just repeats the value and does not mean that the write
+    failed.
     """
 
     name = "echo"
@@ -236,16 +245,19 @@ class EchoedArgument(Meaning):
 
 
 class EvidentSuccess(Success):
-    """Assumes that a result such as false means "not applied", where it cannot just be a copy of the argument."""
+    """Interprets the result false as "the update failed", in histories where that is unambiguous.
+
+    It is ambiguous if the results may just be copies of the arguments, as when write(false) returns false.
+    """
 
     def fits(self, sample: ResultSample) -> bool:
         return super().fits(sample) and not EchoedArgument().fits(sample)
 
 
 class SuccessOrEcho(Success):
-    """Assumes that the result false means "not applied", in a history where it could also be a copy of the argument.
+    """Interprets the result false as "the update failed", in histories where that is only a guess.
 
-    For example, a write of the value false that returns false may have been refused, or may just repeat that value.
+    For example, write(false) returns false. The write may have failed, or the store may just have repeated the value.
     """
 
     is_fallback = True
@@ -267,9 +279,9 @@ class AppliedOrUnknown(Success):
 
 
 class DeleteSuccess(Success):
-    """Assumes that false from a delete means "not applied", instead of the usual "the key did not exist".
+    """Interprets a delete's result false as "the delete failed", instead of the usual "the key did not exist".
 
-    This interpretation is considered only if some delete returned false although the key certainly existed.
+    For boolean results, the checker tries this only if some delete returned false although the key certainly existed.
     """
 
     is_fallback = True
@@ -286,7 +298,8 @@ class DeleteSuccess(Success):
     def _refuses_existing_key(self, updates: Sequence[Op]) -> bool:
         """Returns whether a delete returned false although its key certainly existed.
 
-        The key certainly existed if an earlier write completed, and no successful delete can have come in between.
+        The key certainly existed if a write completed before this delete began, and no successful delete can have
+        happened between the two.
         """
         deletes = [op for op in updates if op.f == "delete" and self.outcome(op) == OK]
         delete_starts = [op.invoked for op in deletes]
@@ -303,9 +316,9 @@ class DeleteSuccess(Success):
 
 
 class AddSuccess(Success):
-    """Assumes that false from an add to a set means "the add failed", and not the usual "already present".
+    """Interprets the result false from a set's add as "the add failed", instead of the usual "already present".
 
-    For boolean results, this is considered only if some add returned false for an element that no other call added.
+    For boolean results, the checker tries this only if an add returned false for an element that no other call added.
     """
 
     is_fallback = True
@@ -334,8 +347,8 @@ class StrictCondition(Success):
     def fits(self, sample: ResultSample) -> bool:
         results = sample.results
         if all(map(is_integer, results)) and sample.has_null_result:
-            # A mix of numbers and nulls looks like stored values, with null for a missing key. So 1 and 0 are not flags
-            # here.
+            # If some results are numbers and others are null, they look like stored values, with null for a missing
+            # key. So a result of 1 or 0 probably does not mean success or failure.
             return False
         if all(map(_is_zero, results)) and not _is_cas_with_only_zeros(sample):
             return False  # If every call returned 0, then 0 probably means success, as with an exit code.
@@ -357,16 +370,16 @@ def _is_zero(result: Any) -> bool:
 
 
 def _is_cas_with_only_zeros(sample: ResultSample) -> bool:
-    """Returns whether every call is a cas that returned 0.
+    """Returns whether the sample consists of cas calls that all returned 0.
 
-    The results alone then do not show whether 0 means "refused", "succeeded" or "the register held 0". That can only be
-    decided by checking each of these meanings against the rest of the history.
+    A 0 could then mean "refused", "succeeded" or "the register held 0". The checker has to try each possibility against
+    the rest of the history.
     """
     return bool(sample.calls) and all(op.f == "cas" and _is_zero(op.result) for op in sample.calls)
 
 
 class UncheckedCondition(StrictCondition):
-    """Assumes that a cas or a try-lock returns a success flag, and may be refused for any reason."""
+    """Interprets the result of a cas or a try-lock as a success flag, without checking that failures were justified."""
 
     name = Success.name
     clause = Success.clause
@@ -383,7 +396,10 @@ class RowCount(UncheckedCondition):
 
 
 class ContendedCondition(StrictCondition):
-    """Assumes that a concurrent update may also make a cas or a try-lock fail, as with Redlock or Redis' WATCH."""
+    """Lets a cas or a try-lock fail for two reasons: its condition was false, or it raced with another update.
+
+    Redlock and Redis' WATCH can fail because of such races.
+    """
 
     name = "contended"
     clause = "{f} may also be refused because another update runs at the same time"
@@ -399,7 +415,10 @@ class ContendedCondition(StrictCondition):
 
 
 def find_refusals_concurrent_with_updates(refusals: Sequence[Op], updates: Sequence[Op]) -> list[Op]:
-    """Returns the refusals that overlap another update of their key. `updates` includes the refusals."""
+    """Returns those rejected updates (`refusals`) that ran concurrently with another update of the same key.
+
+    `updates` must list all updates, including the rejected ones.
+    """
     starts: dict[Hashable, list[int]] = {}
     ends: dict[Hashable, list[int]] = {}
     for op in updates:
@@ -412,15 +431,16 @@ def find_refusals_concurrent_with_updates(refusals: Sequence[Op], updates: Seque
     for op in refusals:
         # Overlapping updates = (updates that start before this one ends) - (updates that end before this one starts).
         overlap_count = bisect_left(starts[op.key], op.returned or 0) - bisect_left(ends[op.key], op.invoked)
-        if overlap_count > 1:  # The count includes the refused update itself.
+        # `overlap_count` includes `op` itself, so more than 1 means that another update ran at the same time.
+        if overlap_count > 1:
             contended.append(op)
     return contended
 
 
 class NoPermitLeft(StrictCondition):
-    """Assumes that a semaphore refuses an acquire because no permit is left.
+    """Interprets a semaphore's failed acquire as "no permit was left", when the number of permits is unknown.
 
-    The check is lenient: it accepts the refusal whenever at least one permit is held.
+    The semaphore might have just one permit. So a failed acquire is legal whenever at least one permit is held.
     """
 
     def step(self, model: Model, state: State, op: Op) -> State | None:
@@ -450,7 +470,7 @@ class NullIsRefusal(StrictCondition):
 
 
 class TokenOrFalse(StrictCondition):
-    """Assumes that a fencing lock returns its token, or false if the lock is already held."""
+    """Interprets the result of a fencing lock's acquire as the token, or as "the lock was held" if it is false."""
 
     def fits(self, sample: ResultSample) -> bool:
         return any(parse_success_flag(result) is False for result in sample.results)
@@ -464,20 +484,24 @@ class TokenOrFalse(StrictCondition):
         return OK
 
     def step(self, model: Model, state: State, op: Op) -> State | None:
-        # A refusal is justified if the lock model says that the acquire could not have succeeded. Ask it without the
-        # result: false is not a valid fencing token, so with it the model would reject every acquire, and excuse every
-        # refusal.
+        # The acquire was right to fail only if it could not have succeeded in this state. To ask the lock model about
+        # that, pass the acquire without its result. The model would otherwise take false for the token, and could
+        # reject it for that reason alone.
         return super().step(model, state, msgspec.structs.replace(op, type=INFO, result=None))
 
 
 class ContendedTokenOrFalse(ContendedCondition, TokenOrFalse):
-    """Assumes that an acquire returns a fencing token, or false if the lock is held or another update overlaps it."""
+    """Interprets an acquire's result as a fencing token, or as a failure if it is false.
+
+    A failure is legal if the lock was held, or if another acquire or release ran at the same time.
+    """
 
 
 class ZeroIsSuccess(Meaning):
-    """Assumes that an acquire that returns 0 got the lock: 0 is the first fencing token, or a code for success.
+    """Interprets an acquire's result 0 as success: 0 is either the first fencing token or a status code.
 
-    Pass `uses_results=True` for a lock model that checks tokens, so that the verdict does not list them as ignored.
+    Pass `uses_results=True` if the lock model checks tokens. Otherwise the verdict reports that the results of acquires
+    were ignored.
     """
 
     name = "zero-granted"
@@ -510,7 +534,10 @@ class ZeroIsRefusal(TokenOrFalse):
 
 
 class ContendedZeroIsRefusal(ContendedCondition, ZeroIsRefusal):
-    """Assumes that 0 from an acquire means "refused", because the lock was held or another update overlapped."""
+    """Interprets an acquire's result 0 as a failure to get the lock.
+
+    A failure is legal if the lock was held, or if another acquire or release ran at the same time.
+    """
 
     name = "zero-contended"
     clause = "{f} returns 0 when the lock is held or another update runs at the same time"
@@ -519,8 +546,8 @@ class ContendedZeroIsRefusal(ContendedCondition, ZeroIsRefusal):
 def _has_ambiguous_zero(sample: ResultSample) -> bool:
     """Returns whether some acquire returned 0, and it is unclear whether 0 means success or refusal."""
     results = sample.results
-    # Ignore operations that Splitbrain recorded, which have `op.workload` set. It records a refused acquire as `fail`,
-    # so its 0 is never a refusal.
+    # In Splitbrain's own histories, which set `op.workload`, a refused acquire is always recorded as `fail`. So the
+    # result 0 is ambiguous only in histories from other tools.
     if not any(_is_zero(op.result) and not op.workload for op in sample.calls):
         return False
     if not all(map(is_integer, results)) or (sample.has_null_result and any(results)):
@@ -529,10 +556,10 @@ def _has_ambiguous_zero(sample: ResultSample) -> bool:
 
 
 def _apply_result_as_read(model: Model, state: State | None, op: Op) -> State | None:
-    """Checks an update that returned the stored value, such as a put that returns the previous value.
+    """Treats an update's result as the result of a read, and applies that read to `state`.
 
-    It does so by asking the model whether a read could return that result in `state`. Returns the state after that
-    read, or None if it could not.
+    This checks updates that return the stored value, such as a put that returns the previous value. Using a read keeps
+    the check consistent with the model's own rules. Returns the state after the read, or None if the read is illegal.
     """
     if state is None:
         return None
@@ -543,7 +570,7 @@ def _apply_result_as_read(model: Model, state: State | None, op: Op) -> State | 
 
 
 class _ObservedValue(Meaning):
-    """Base class for meanings in which an update returns the object's value, from before or after the update."""
+    """Base class for interpreting an update's result as the stored value, either before or after the update."""
 
     uses_results = True
     checks_state = True
@@ -557,8 +584,8 @@ class _ObservedValue(Meaning):
             return False
         if str not in self._types:
             return True
-        # If an append returns the whole new string, that string ends with the appended text. Require this of at least
-        # one result, so that statuses such as "OK" are not mistaken for the stored string.
+        # String results could be the stored string, or just a status such as "OK". Take them for the stored string only
+        # if at least one result ends with text that some call appended.
         suffixes = tuple({op.value for op in sample.calls if op.value})
         return any(result.endswith(suffixes) for result in results)
 
@@ -586,7 +613,7 @@ class ReplacedValue(OldValue):
     """Assumes that a put or a delete returns the previous value, or null if there was none."""
 
     def fits(self, sample: ResultSample) -> bool:
-        """Returns whether every result is a value that the key may have held, and not a status code or the like."""
+        """Returns whether the results of these updates look like values of their keys, rather than status codes."""
         if not sample.has_null_result and _is_one_status_code(sample.results) and not _is_cas_with_only_zeros(sample):
             return False
         finds_initial_value = any(
@@ -605,8 +632,9 @@ class ReplacedValue(OldValue):
             if _apply_result_as_read(sample.model, sample.model.init, op) is None:
                 return False
             unwritten.setdefault(op.key, set()).add(freeze(op.result))
-        # `unwritten` has the results that no operation wrote. Such a result can only be the key's initial value. But a
-        # key has only one initial value, so if there are two, the results cannot be stored values.
+        # If an update returned a value that no operation wrote, that value can only be the key's initial value. A key
+        # has just one initial value. So if a key returned two different unwritten values, the results are not stored
+        # values.
         return all(len(values) == 1 for values in unwritten.values())
 
     def needs_check(self, op: Op) -> bool:
@@ -657,9 +685,9 @@ class ValueAfterCas(ReplacedValue):
 
 
 class _DerivedValue(Meaning):
-    """Base class for meanings in which an update returns a fact about the stored value, such as the length of a list.
+    """Base class for interpreting an update's result as a fact about the stored value, such as a list's length.
 
-    The model can only compute that fact if it knows the value, so these meanings require a known initial value.
+    The model can compute such a fact only if it knows the value, so the initial value must be known.
     """
 
     uses_results = True
@@ -707,7 +735,7 @@ def _possible_lengths(model: Model, state: State) -> set[int]:
         return {len(state), len(state.encode())}
     elements = state
     if "get" in model.functions:
-        # This is a key-value model, whose state is the tuple (value,). The state of a list model is the list itself.
+        # A model with `get` is a key-value model, which wraps the list in a one-element tuple. Unwrap it.
         elements = state[0]
         if elements is None:
             elements = ()
@@ -721,8 +749,8 @@ class Existed(_DerivedValue):
     clause = "{f} returns whether the key existed"
 
     def fits(self, sample: ResultSample) -> bool:
-        # The model represents a missing key as nil, or as "" for strings. If a client writes that very value, the model
-        # cannot tell whether the key exists, so this meaning cannot be checked.
+        # The model represents a missing key as nil, or as "" for strings. If a client writes nil or "" itself, the
+        # model cannot tell whether the key exists. It then cannot check a result that says "the key existed".
         empty_values: list[str | None] = [None]
         if isinstance(sample.model, KeyValueStrings):
             empty_values.append("")
@@ -738,10 +766,10 @@ class Existed(_DerivedValue):
 
 
 class Replaced(Existed):
-    """Assumes that a write returns true (or 1) if the key already existed, and false (or 0) if it is new.
+    """Interprets a write's result as true (or 1) if the key already existed, and false (or 0) if the key is new.
 
-    Many stores answer every write with true or 1, just to acknowledge it. So this meaning is only considered if the
-    history contains both answers.
+    Many stores return true or 1 for every write, just to acknowledge it. So the checker tries this interpretation only
+    if both results occur in the history.
     """
 
     def fits(self, sample: ResultSample) -> bool:

@@ -1,8 +1,8 @@
 """Detects and explains mistakes in a user-defined model at run time. Built-in models have tests instead.
 
-A model that breaks the contract of `Model` would silently produce wrong verdicts. So every step that a search takes is
-checked: its return value, whether it mutated its input state, and whether it agrees with the model's declarations. The
-first few steps run twice. Different results mean that the model depends on more than the state and the operation.
+A faulty model would silently produce wrong verdicts, so every call of its `step` method is checked. The call must
+return a valid state, must not modify the old state, and must agree with the model's hints, such as `readonly`. The
+first few calls also run twice, to check that `step` is deterministic.
 """
 
 from __future__ import annotations
@@ -83,7 +83,10 @@ def get_validated_partition_key(model: Model, op: Op) -> Hashable:
 
 
 def describe_exception(error: Exception) -> str:
-    """Describes an exception from a check. If the user's code is in the traceback, it names that code's last line."""
+    """Describes an exception that was raised during a check, with the file and line where it happened.
+
+    If the traceback includes the user's code, the description points to the innermost frame of that code.
+    """
     frames = traceback.extract_tb(error.__traceback__)
     user_frames = [frame for frame in frames if not frame.filename.startswith(_PACKAGE_DIRECTORY)]
     culprit = "the check"
@@ -151,9 +154,10 @@ def make_validated_step_function(model: Model) -> Callable[[State, Op], State | 
 
 
 def smoke_test_user_model(model: Model, operations: Sequence[Op], meter: BudgetMeter) -> None:
-    """Replays the first operations on a user-defined model, and raises `ModelError` if the model makes a mistake.
+    """Replays the first operations on a user-defined model, and raises `ModelError` if the model breaks a rule.
 
-    Other exceptions from `step` are left to the search, which may never reach the state that causes them.
+    If the model's own code raises an exception, the replay just stops. The replay may have reached a state that the
+    real linearizability search never reaches, so the exception may be harmless.
     """
     if is_builtin_model(model):
         return
@@ -210,7 +214,8 @@ class _StepGuard:
                 "return a new state instead"
             )
         # A common mistake is a `step` that returns True or False for "legal" or "illegal" instead of the next state.
-        # But a state can really be a boolean, so report this only if neither the states nor the operation contain one.
+        # But some models really have boolean states. So do not complain if a boolean occurs in the operation, the old
+        # state or the initial state.
         if isinstance(after, bool) and not _has_boolean((model.init, state, op.value, op.result)):
             raise ModelError(
                 f"step of {self._name} returned {after} for {_describe_op(op)}, which is not a state: "
@@ -273,7 +278,7 @@ def _has_boolean(values: Any) -> bool:
 
 
 def _require_hashable(state: Any, origin: str) -> None:
-    """Raises `ModelError` if the state is unhashable. `origin` starts the message, as in "the init of model m is"."""
+    """Raises `ModelError` if the state is unhashable. `origin` tells the user where the state came from."""
     try:
         hash(state)
     except TypeError:

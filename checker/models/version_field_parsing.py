@@ -1,8 +1,8 @@
 """Finds where a history records versions and conditions, and parses each operation into a `VersionedCall`.
 
-APIs have many spellings for the same few concepts. A version is called `version`, `ETag` or `mod_revision`, and appears
-in an extra field, in a map next to the value, or at the end of a tuple. A refusal is a failure with an error such as
-412, a result such as `ErrVersion`, or false. The model `versioned` only sees `VersionedCall`s.
+Stores express the same few ideas in many ways. A version may be called `version`, `ETag` or `mod_revision`. It may be
+in an extra field, in a map next to the value, or in a tuple. A rejected write may appear as the error 412, the result
+`ErrVersion`, or false. This module hides these differences from the model `versioned`.
 """
 
 from __future__ import annotations
@@ -65,7 +65,10 @@ FIELDS = frozenset({"value", *(spelling for spelling, name in _CANONICAL_NAMES.i
 
 
 class CallOutcome(enum.StrEnum):
-    """The outcome that a response reports. The model stores it in `Op.error` when it changes an operation to `fail`."""
+    """What a response says happened to the request.
+
+    When the model changes an operation's type to `fail`, it saves this outcome in `Op.error`.
+    """
 
     APPLIED = "applied"  # The write took effect, or the read succeeded.
     REFUSED = "the condition did not hold"
@@ -81,7 +84,8 @@ class ConditionKind(enum.Enum):
 
     EQUALS = "has"
     DIFFERS = "does not have"
-    # For stores in which a write names the version n that it will create, and succeeds only if the key is at n - 1.
+    # The key's version must be one less than the given version. In some stores, a write names the version that it will
+    # create, so a write of version 5 succeeds only if the key is at version 4.
     PRECEDES = "is just before"
     EXISTS = "exists"
     ABSENT = "does not exist"
@@ -93,7 +97,10 @@ class VersionCondition(NamedTuple):
 
 
 class VersionedCall(NamedTuple):
-    """An operation in the model's terms. `value` was written or read, and `version` is the one in the response."""
+    """An operation on a versioned store, in a standard form that does not depend on the store's API.
+
+    `value` is the value that was written or read. `version` is the version that the response reported.
+    """
 
     conditions: tuple[VersionCondition, ...]
     outcome: CallOutcome
@@ -104,8 +111,8 @@ class VersionedCall(NamedTuple):
 _INDETERMINATE_PATTERN = re.compile(r"maybe|indeterminate")
 _OUTCOME_PATTERNS = (
     (CallOutcome.UNKNOWN, _INDETERMINATE_PATTERN),
-    # S3 returns these errors when a request raced with another one. The write's condition may still have been true, so
-    # they count as plain failures, which say nothing about the key.
+    # Errors such as S3's ConditionalRequestConflict mean that the request raced with another one. They do not show that
+    # the write's condition was false. So treat them as ordinary failures, which reveal nothing about the key.
     (CallOutcome.FAILED, re.compile(r"conditionalrequestconflict|transactionconflict|unsupported")),
     (CallOutcome.MISSING, re.compile(r"nosuch(key|object)|(key|object)(notfound|doesnotexist)|#404")),
     (CallOutcome.REFUSED, re.compile(r"condition(al)?(check)?failed|#(304|409|412)")),
@@ -181,14 +188,14 @@ class ParsedPayload(NamedTuple):
 
 
 class VersionLayout:
-    """Knows where one history records versions and conditions, and parses its operations.
+    """Parses the versions and conditions of operations, after working out which fields the history uses for them.
 
-    A version next to a written value is usually the one that the client expects to replace. But in a table, where one
-    row holds both the request and the response, it can also be the version that the write created. Set
-    `versions_are_new` for that meaning.
+    Two options settle cases that are ambiguous:
 
-    The revision in the response to a read is usually the key's. In etcd's response header it is the whole store's,
-    which says nothing about the key. Set `reads_have_store_revision` for that meaning.
+    - `versions_are_new`: the version recorded with a write is the one that the write created. By default, it is the
+      version that the client expected to replace.
+    - `reads_have_store_revision`: a read reports the revision of the whole store, as etcd's response header does. By
+      default, a read reports the revision of its key.
     """
 
     def __init__(
@@ -201,7 +208,8 @@ class VersionLayout:
             for op in operations
             for name in (*_extract_protocol_fields(op.fields), *_extract_protocol_fields(op.result_fields))
         }
-        # If versions have their own fields, a "version" entry inside a stored value is just user data.
+        # Look for versions inside values, as in {"value": "a", "version": 3}, only if the operations have no separate
+        # version field. Otherwise a "version" entry inside a value is just user data.
         self.has_inline_versions = outer_names.isdisjoint(VERSION_NAMES)
         self._has_inline_conditions = self.has_inline_versions or not any(
             _extract_protocol_fields(op.fields) for op in operations if op.f not in READS
@@ -226,8 +234,8 @@ class VersionLayout:
     def _classify_results(self, operations: Sequence[Op]) -> None:
         """Works out what it means when updates return a bare result such as 3, with no field name to explain it.
 
-        By comparing all such results with the rest of the history, it decides whether they are versions, numbers of
-        changed rows, HTTP statuses or stored values.
+        The results may be versions, counts of changed rows, HTTP statuses or stored values. For example, they are taken
+        for versions if the same numbers occur as versions elsewhere in the history.
         """
         results = {
             _normalize_version(result) for result in map(self.get_informative_result, operations) if result is not None
@@ -295,9 +303,10 @@ class VersionLayout:
         return payload._replace(parts=outer | payload.parts)
 
     def written_version(self, op: Op) -> Hashable:
-        """Returns the version that an update's request carries, if its meaning is ambiguous. Otherwise returns None.
+        """Returns the version that was sent with an update, or None if there is none or its meaning is clear.
 
-        Such a version could be the one that the client expects to find, or the one that it writes.
+        The version is ambiguous if the history has no explicit conditions such as If-Match. It could then be the
+        version that the client expects to find, or the version that the client writes.
         """
         if op.f in READS or self.has_match_conditions:
             return None
@@ -341,7 +350,7 @@ class VersionLayout:
         return self.reads_have_store_revision and op.f in READS and op.f != "head"
 
     def _reports_existence(self, op: Op, request: ParsedPayload, response: ParsedPayload) -> bool:
-        """Returns whether a HEAD response only confirms that the key exists: it is true, or just a status."""
+        """Returns whether a HEAD response says only that the key exists, by returning true or just a status code."""
         return response.value is True or (
             response.value is None and bool(self._collect_statuses(op, request, response))
         )
@@ -363,9 +372,9 @@ class VersionLayout:
         return [status for status in statuses if status is not None]
 
     def _reports_existing_key(self, op: Op) -> bool:
-        """Returns whether a create-if-absent was refused because the key already existed.
+        """Returns whether an attempt to create a key failed because the key already existed.
 
-        Redis' SET NX reports that by returning null. A put-if-absent returns the existing value.
+        Stores report this in different ways. Redis' SET NX returns null, and other APIs return the existing value.
         """
         if op.result is None:
             return op.f == "setnx" and self._setnx_acknowledges and not op.result_fields
@@ -415,7 +424,11 @@ def _choose_version_name(names: set[str]) -> str:
 
 
 def _split_payload(content: Any) -> ParsedPayload:
-    """Splits a map such as {"value": "a", "version": 3}. Without an entry for the value, the rest is the value."""
+    """Splits a map such as {"value": "a", "version": 3} into the stored value and fields such as the version.
+
+    If the map has no entry like "value", all its ordinary entries form the value. For example, the value in {"name":
+    "a", "version": 3} is {"name": "a"}.
+    """
     if not isinstance(content, Mapping):
         return ParsedPayload(content, {})
     parts = {name: part for name, part in _extract_protocol_fields(content).items() if name in _PROTOCOL_NAMES}
@@ -451,7 +464,10 @@ def _is_status(content: Any) -> bool:
 
 
 def _explicit_conditions(op: Op, parts: Mapping[str, Any]) -> list[VersionCondition]:
-    """Returns the preconditions that a request states explicitly, such as an If-Match field or a create function."""
+    """Returns the preconditions that a request states explicitly.
+
+    For example, an If-Match field requires a certain version, and a `create` operation requires the key to be absent.
+    """
     conditions = []
     match = _normalize_version(_get_first_present_field(parts, _MATCH_NAMES))
     if match == _ANY:

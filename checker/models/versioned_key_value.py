@@ -119,7 +119,8 @@ class Versioned(Model):
     """A key-value store with versions: reads, and puts and deletes that may be conditional on an ETag or version \
 number.
 
-    `step` only works on the copies that `interpretations` returns, which know the layout and numbering of one history.
+    Stores differ in how they record and number versions. So call `interpretations` first, which returns copies of the
+    model that are set up for one history. Only these copies can run `step`.
     """
 
     name = "versioned"
@@ -138,13 +139,17 @@ number.
         self.values_by_version: Mapping[Hashable, set[Hashable]] = {}
         # The versions that deletes created, in stores where a deleted key still has a version.
         self.tombstones: set[Hashable] = set()
-        # The values of timed-out writes that no other operation read or wrote.
+        # Values that occur only once, in a write that timed out. No other operation read or wrote them.
         self.unseen_values: set[Hashable] = set()
         self.unversioned_values: set[Hashable] = set()  # Values that were written without a recorded version.
         self.calls: dict[int, tuple[Op, VersionedCall]] = {}  # Caches the parsed form of each operation, by `id(op)`.
 
     def suits(self, history: History) -> bool:
-        """Returns whether the history clearly has versions or conditions, which a plain register would ignore."""
+        """Returns whether this model is a good guess for the history.
+
+        It is if the history clearly has key versions, such as ETags, or conditional writes. A plain register model
+        would ignore both.
+        """
         functions = set(history.functions())
         if not functions <= self.functions or not _may_have_versions(history):
             return False
@@ -178,9 +183,10 @@ number.
         return self
 
     def interpretations(self, history: History) -> list[Interpretation]:
-        """Lists the ways to interpret the history's versions and refusals, with the more lenient ways last.
+        """Lists the ways to interpret the history's version fields and rejected writes, the strictest ways first.
 
-        Raises `ModelError` if a choice made with `--meaning` does not fit the history.
+        For example, versions may have to grow by exactly 1, or just have to grow. Raises `ModelError` if a choice made
+        with `--meaning` does not fit the history.
         """
         operations = list(history)
         candidates = []
@@ -208,9 +214,10 @@ number.
         return sorted(candidates, key=lambda reading: reading.is_fallback)
 
     def _candidate_layouts(self, operations: Sequence[Op]) -> Iterator[tuple[VersionLayout, list[MeaningChoice], bool]]:
-        """Yields each plausible interpretation of the history's version fields.
+        """Yields each plausible way to interpret the history's version fields.
 
-        Each item is (parser, assumptions, is_fallback). A fallback is a lenient interpretation, used as a last resort.
+        Each item has three parts: a parser for the operations, the assumptions that the parser makes, and a flag. The
+        flag is True for a less likely interpretation, which is tried only as a last resort.
         """
         for layout, choices, is_fallback in self._candidate_write_layouts(operations):
             revisions = (layout.parse_call(op).version for op in operations if op.f in READS)
@@ -233,7 +240,10 @@ number.
     def _candidate_write_layouts(
         self, operations: Sequence[Op]
     ) -> Iterator[tuple[VersionLayout, list[MeaningChoice], bool]]:
-        """Yields the possible interpretations of the version in a write request: the expected or the new one."""
+        """Yields the ways to interpret a version that is sent with a write.
+
+        It is either the version that the client expects the key to have, or the new version that the write creates.
+        """
         layout = VersionLayout(operations)
         ambiguous = [op for op in operations if layout.written_version(op) is not None]
         if not ambiguous:
@@ -243,13 +253,14 @@ number.
         if "written-version" in self.meanings:
             names = [self.meanings["written-version"]]
         elif any(call.version is not None for call in calls):
-            # The responses hold the new versions, so the version in a request must be the expected one.
+            # The responses already report the versions that the writes created. So a version in a request is the old
+            # version, which the client expected to replace.
             names = ["expected"]
         else:
             names = ["expected", "new"]
-        # In a table, one row holds both request and response. So a write's version may be the one that the client
-        # expected to find, or the new one that the write created. Both are equally likely, unless a refused write has a
-        # version too: it created nothing, so its version is probably the one that the client expected.
+        # In a history such as a CSV file, one row holds both the request and the response. A write's version column
+        # could then be the old version or the new one, and neither is more likely. But a rejected write creates no
+        # version. So if one has a version too, the column probably holds the old version.
         are_equally_likely = not layout.has_inline_versions and all(call.outcome not in _REFUSALS for call in calls)
         for name in names:
             choice = _make_meaning_choice("written-version", name)._replace(
@@ -259,7 +270,10 @@ number.
             yield VersionLayout(operations, versions_are_new=name == "new"), [choice], is_fallback
 
     def _candidate_numberings(self, layout: VersionLayout, calls: Sequence[VersionedCall]) -> list[Numbering]:
-        """Returns how the store may assign versions (by 1, increasing, or unordered), the most likely scheme first."""
+        """Returns the version numbering schemes that the store may use, the most likely one first.
+
+        For example, each write may add exactly 1 to the version, or versions may be tags without an order.
+        """
         are_numbers = all(map(is_integer, _collect_versions(calls) - {""}))
         if "version" in self.meanings:
             numbering = Numbering(self.meanings["version"])
@@ -311,10 +325,13 @@ number.
         return model
 
     def as_register(self, operations: Sequence[Op]) -> Interpretation | None:
-        """Converts the history to plain register operations without versions, which can be checked in linear time.
+        """Converts the history to plain register operations without versions, which are much faster to check.
 
-        A conditional write becomes a cas if its expected version identifies one value, and a plain write otherwise.
-        Returns None if the keys do not start empty, or if an empty value could be mistaken for a missing key.
+        A conditional write becomes a cas if the value that it replaces is known. For example, if version 3 held "a",
+        then "write b if the version is 3" becomes cas(a, b). Other writes become plain writes.
+
+        Returns None if the keys exist at the start, or if a client wrote nil or "", which would look like a missing
+        key.
         """
         if self.init.exists or any(op.f in WRITES and self.calls[id(op)][1].value in {None, ""} for op in operations):
             return None
@@ -357,10 +374,10 @@ number.
         return model
 
     def _refusal_variants(self, model: Versioned, operations: list[Op]) -> Iterator[tuple[str, list[Op]]]:
-        """Yields a strict and a lenient variant of the operations.
+        """Yields a strict and a lenient variant of the operations, which differ in how they treat rejected writes.
 
-        In the strict one, a refused write proves that its condition was false. In the lenient one, a refused write that
-        overlaps another update may just have lost a race, and proves nothing.
+        In the strict variant, a rejection proves that the write's condition was false. In the lenient variant, a
+        rejection proves nothing if another update ran at the same time, because the write may just have lost a race.
         """
         updates = [op for op in operations if op.f not in READS]
         refusals = [op for op in updates if op.type == FAIL and model.observes(op)]
@@ -391,8 +408,9 @@ number.
         return call
 
     def signature(self, op: Op) -> Hashable:
-        """Returns the parts of an operation that `step` depends on. Timed-out writes with equal signatures are
-        interchangeable.
+        """Returns a hashable summary of everything about an operation that matters to this model.
+
+        Two timed-out writes with the same summary are interchangeable.
         """
         return op.f, op.key, self._canonical_call(op)
 
@@ -566,7 +584,7 @@ number.
             lowest = current.at_least
         if not isinstance(lowest, int):
             # There is no previous version number to count from. After a delete, for example, some stores restart the
-            # numbering and others continue it. So all that is known is that the new version is at least the first one.
+            # numbering and others continue it. So the only known limit is the store's lowest version, which is 0 or 1.
             return HiddenVersion(self.first_version)
         if is_same_value and not is_counter:
             return HiddenVersion(lowest)
@@ -577,9 +595,10 @@ number.
         return op.f in READS or call.outcome in _REFUSALS
 
     def _may_reveal_hidden_version(self, op: Op, call: VersionedCall) -> bool:
-        """Returns whether a read or a refused write may reveal a version that the model does not know yet.
+        """Returns whether a read or a rejected write may tell the model a version that it does not know yet.
 
-        Such an operation is not read-only, because the model records the version in its state.
+        For example, the version after a timed-out write may be unknown until a read returns it. The model then records
+        the version in its state, so that read does not count as read-only.
         """
         if self.init.value in {SpecialValue.ANYTHING, SpecialValue.ANY_VALUE} or isinstance(
             self.init.version, HiddenVersion
@@ -709,9 +728,9 @@ def _reads_return_what_was_written(operations: Sequence[Op]) -> bool:
 
 
 def _reads_return_collections(layout: VersionLayout, operations: Sequence[Op]) -> bool:
-    """Returns whether reads return lists or sets that no single write stored, and that must have been built up.
+    """Returns whether some read returned a list or a set that no single write stored.
 
-    This tells two meanings of `insert` apart: adding an element to a collection, and creating a key.
+    If so, `insert` probably adds an element to a collection in this history, instead of creating a key.
     """
     written = {layout.parse_call(op).value for op in operations if op.f in WRITES}
     values = (layout.parse_response(op).value for op in operations if op.f in READS)
@@ -758,7 +777,7 @@ def _as_plain_failure(op: Op) -> Op:
 def _list_ignored_input(
     layout: VersionLayout, operations: Sequence[Op], calls: Sequence[VersionedCall]
 ) -> list[Ignored]:
-    """Returns the results, failures and fields that are not checked, for the verdict to list as ignored."""
+    """Returns notes that tell the user which results, failures and fields of the history were not checked."""
     ignored = []
     if not layout.uses_plain_results():
         for f in sorted({op.f for op in operations}):

@@ -99,9 +99,10 @@ def _create_stream(op: Op, result: WatchResult, start: int | None, deliveries: l
 
 
 def _assemble_streams(polls: Sequence[tuple[Op, WatchResult]]) -> Iterator[Stream]:
-    """Joins the results of each stream. If a result is missing, the rest is checked as a stream without a start.
+    """Joins the batches of events that `watch` operations returned into one list of events per stream.
 
-    A result is missing if its operation timed out in the client, which is no fault of the store.
+    A batch can be missing because its operation timed out in the client, which is no fault of the store. The events
+    after such a gap are checked as a separate stream whose start revision is unknown.
     """
     polls_by_stream: dict[Hashable, list[tuple[Op, WatchResult]]] = {}
     for op, result in sorted(polls, key=lambda poll: (poll[1].offset or 0, poll[0].returned or 0)):
@@ -139,9 +140,10 @@ def _parse_event(event: tuple[int, str, Any] | ProgressEvent, op: Op) -> Deliver
 
 
 def _check_final_wait(op: Op, result: WatchResult, log: ChangeLog) -> WatchAnomaly | None:
-    """Checks an operation that waited, after all faults, for the revision `until`, and got no further.
+    """Reports a watch that delivered nothing at the end of the test, although it still had changes to deliver.
 
-    Only a new stream is blamed for that. The connection of an older one may have died during a fault.
+    This applies to a `watch` operation that waited for the revision `until` after all faults had healed. The silence is
+    a violation only if the watch was opened after the faults. An older watch may just have lost its connection.
     """
     request = op.value if isinstance(op.value, dict) else {}
     if not is_integer(request.get("until")) or result.next is None or result.compacted:
@@ -164,7 +166,10 @@ def _check_final_wait(op: Op, result: WatchResult, log: ChangeLog) -> WatchAnoma
 
 
 def _explain_incomplete_check(updates: Sequence[KeyUpdate], streams: Sequence[Stream]) -> str | None:
-    """Returns why a history without anomalies does not show that the watches are correct, or None if it does."""
+    """Returns the reason why the history is too incomplete to show that the watches work, or None.
+
+    For example, no watch may have delivered any change at all.
+    """
     writes = [update for update in updates if update.op.f == "write" and update.op.type == OK]
     if any(write.revision is None for write in writes):
         return "a write did not return its revision as an integer, so a missing event could go unnoticed"

@@ -20,15 +20,18 @@ NEVER = 2**63
 class WorkQueue(InvariantModel):
     """A FIFO queue with at-least-once delivery: clients enqueue elements, and receive and acknowledge them.
 
-    A receive returns the element, or {"unacknowledged": element} if its acknowledgement may have been lost. It may also
-    return nil, which proves nothing, because other consumers may be holding the elements. An indeterminate receive has
-    acknowledged nothing. A `drain` is a final receive, made after all unacknowledged elements have returned to the
-    queue. If it returns nil, every element that was never delivered is lost.
+    The check looks for lost elements, elements that were never enqueued, and redeliveries after an acknowledgement. The
+    first deliveries of the elements must also be in FIFO order.
 
-    The check is exact. An element may be delivered until an acknowledgement of it completes, whatever other consumers
-    do. First deliveries must be in FIFO order, which is violated if and only if one of two elements was enqueued first
-    and delivered last (see `checker/fast/queues.py`). Each receive that is indeterminate or returns nil excuses one
-    such element, which may have been delivered to it after its client had stopped waiting.
+    A receive can end in four ways:
+
+    - It returns the element, and has acknowledged it.
+    - It returns {"unacknowledged": element}, if the acknowledgement may have been lost.
+    - It returns nil. This does not prove that the queue is empty, because other consumers may be holding elements.
+    - It times out, and has acknowledged nothing.
+
+    A `drain` is a final receive, made after all unacknowledged elements have returned to the queue. If a drain returns
+    nil, every element that was enqueued earlier and never delivered is lost.
     """
 
     name = "work-queue"
@@ -133,8 +136,11 @@ def _find_reordering(
 ) -> Iterator[KeyAnomaly]:
     """Yields an anomaly for the first element that was delivered out of FIFO order.
 
-    A receive that returned nil or timed out may have taken an element without reporting it. So each such receive
-    excuses one skipped element.
+    The order is violated if A was enqueued before B, but B was delivered before A. Comparing such pairs is enough (see
+    `checker/fast/queues.py`).
+
+    A receive that returned nil or timed out may have been sent an element after its client stopped waiting. So one
+    skipped element is tolerated for each such receive.
     """
 
     def enqueue_of(receive: Op) -> Op:
@@ -142,15 +148,14 @@ def _find_reordering(
 
     first_deliveries = sorted((receives[0] for receives in deliveries.values()), key=lambda op: enqueue_of(op).invoked)
     enqueue_starts = [enqueue_of(op).invoked for op in first_deliveries]
-    # earliest_from[i] is the delivery that completed first, out of first_deliveries[i] and all later entries. It lets
-    # the loop below find in one step whether any element that was enqueued later came out earlier.
+    # earliest_from[i] is the earliest delivery in first_deliveries[i:]. With this table, one lookup shows whether any
+    # element that was enqueued later came out too early.
     earliest_from = list(accumulate(reversed(first_deliveries), _first_to_complete))[::-1]
     overtaken = []
     for element, enqueue in enqueues.items():
         receives = deliveries.get(element, [])
-        # The deliveries are sorted by the start of their enqueue. Find the index from which on those enqueues began
-        # after `element` was certainly in the queue. In FIFO order, none of these deliveries may come before that of
-        # `element`.
+        # Find the elements that were certainly enqueued after `element`. They start at `later_index`, because the list
+        # is sorted by enqueue time. In FIFO order, none of them may be delivered before `element`.
         later_index = bisect_right(enqueue_starts, min(map(_end_position, [enqueue, *receives])))
         if later_index == len(first_deliveries):
             continue
