@@ -1,7 +1,7 @@
 """Reads the watches that etcd's robustness tests record in `client-N/watch.json`, as concatenated JSON objects.
 
-Each watch becomes one operation at the time of its last response. Its value is the request, and its result has the
-responses. `checker/models/etcd_watches.py` validates and checks them.
+Each watch becomes one operation, timed at the watch's last response. The operation's value is the watch request, and
+its result is the list of responses. `checker/models/etcd_watches.py` checks these operations.
 """
 
 from __future__ import annotations
@@ -20,7 +20,10 @@ from .reader_helpers import TruncatedInputError
 
 
 def read_watches(source: Source, client: str) -> Iterator[Op]:
-    """Yields the watches of one client. Each gets its own process, because they run alongside the client's requests."""
+    """Yields one operation for each watch of a client.
+
+    Each watch gets its own process ID in the history, because it runs concurrently with the client's requests.
+    """
     line = 1
     try:
         records = iter_with_budget_checks(jsonl.read_json_array_events(f"[{source.text()}]"))

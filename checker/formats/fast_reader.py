@@ -66,8 +66,8 @@ class FastEvent(msgspec.Struct, gc=False, forbid_unknown_fields=True):
     node: str | UnsetType | None = UNSET
     op: str | None = None
     workload: str | None = None
-    # The event's non-standard fields, which `jsonl.convert_to_fast_reader_event` stores here. msgspec must not fill
-    # this attribute from a JSON field called "extra", so it is given a JSON name that no file uses.
+    # The event's non-standard fields. This attribute is set by our code after decoding. It has an unlikely JSON name so
+    # that a real field called "extra" is not decoded into it.
     extra: dict[str, Any] | None = msgspec.field(default=None, name="extra fields of the event")
 
 
@@ -94,8 +94,8 @@ class FastHistoryBuilder:
         self._last_index = -1
         self._open_rows: dict[int, int] = {}  # The row of each process's pending operation.
         self._skipped = IgnoredTally()
-        # True if a `fail` or `info` event has a list as its value, and its invocation had a different value. If the
-        # history turns out to use [key value] pairs, only the general reader can separate the key from such a list.
+        # True if a `fail` or `info` event has a list as its value that differs from its invocation's value. The list
+        # may be a [key value] pair, which this fast reader cannot split in such an event.
         self._has_differing_list_value = False
 
     def add_events(self, events: Sequence[FastEvent], lines: Iterable[int]) -> None:
@@ -223,7 +223,10 @@ class FastHistoryBuilder:
             raise FastPathError
 
     def finish(self) -> History:
-        """Returns the history, with [key value] pairs split as in the general reader. Raises `FastPathError`."""
+        """Returns the finished history. If its values are Jepsen's [key value] pairs, the keys are split off.
+
+        Raises `FastPathError` if the history needs the slower, general reader.
+        """
         for column in self._builder.columns.values():
             if len(column) > self._row_count:
                 del column[self._row_count :]
@@ -260,10 +263,10 @@ def _has_keyed_transactions(columns: Columns) -> bool:
 
 
 def has_key_value_pairs(columns: Columns) -> bool:
-    """Checks whether the values are [key value] pairs, as in histories from `jepsen.independent`.
+    """Returns whether the values are [key value] pairs, as in histories from `jepsen.independent`.
 
-    The reads decide. In such a history, every read is invoked with [key nil], whereas a read of a single register has
-    no argument. Every successful read must also return a pair; otherwise the pairs are ordinary values.
+    This is decided by looking at the reads. Every read must be invoked with [key nil], and every successful read must
+    return a pair. In a history without keys, a read has no argument at all.
     """
     is_read = columns.f == columns.function_code("read")
     if not is_read.any():
@@ -278,7 +281,10 @@ def has_key_value_pairs(columns: Columns) -> bool:
 
 
 def _split_key_value_pairs(columns: Columns) -> None:
-    """Moves the keys into the key column. Raises `FastPathError` if a result has another key than its invocation."""
+    """Splits each [key value] pair into the key column and the value or result column.
+
+    Raises `FastPathError` if an invocation and its result name different keys.
+    """
     first_items, second_items = columns.values.element_codes()
     value_is_pair = first_items[columns.value] >= 0
     columns.key = np.where(value_is_pair, first_items[columns.value], columns.key)

@@ -62,8 +62,8 @@ def list_unread_files(path: Path, files_read: list[Path]) -> list[Ignored]:
             if entry.is_dir():
                 name += "/"
             other_entries.append(Ignored(IgnoredKind.FILE, name))
-    # Put the unread files in the `client-*` folders first. They may hold responses that went unchecked, so the user
-    # most needs to know about them.
+    # Files from the `client-*` folders come first in the list. They matter most to the user, because they may hold
+    # responses that were not checked.
     return [*(_summarize_client_files(files) for files in client_files_by_name.values()), *other_entries]
 
 

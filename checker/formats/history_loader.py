@@ -195,7 +195,8 @@ def detect_format(source: Source) -> str:
         try:
             text = head.decode()
         except UnicodeDecodeError:
-            # This call raises a helpful error if the bytes are not text, but accepts text that is merely truncated.
+            # The file is either binary or cut off in the middle of a character. `source.text` raises a helpful error in
+            # the first case, and drops the incomplete character in the second.
             text = source.text(allow_torn_tail=True)
     else:
         text = head.decode(errors="ignore")  # The first bytes may end in the middle of a character.
@@ -237,8 +238,8 @@ def _read_event_format(source: Source, file_format: Format, *, allow_torn_tail: 
     """Tries the format's fast reader, if it has one, and falls back to the general reader."""
     uses_field_aliases = _detect_field_aliases(source, file_format)
     if file_format.read_fast is not None and not uses_field_aliases:
-        # If the fast reader fails, fall through to the general reader. That includes a RecursionError from a deeply
-        # nested value, because the general reader can tell the user which line it is in.
+        # If the fast reader fails, use the general reader. Do so even for a RecursionError from a deeply nested value,
+        # because the general reader can tell the user which line caused the error.
         with suppress(FastPathError, RecursionError):
             return _ensure_nanoseconds(file_format.read_fast(source), source)
     try:
@@ -248,9 +249,9 @@ def _read_event_format(source: Source, file_format: Format, *, allow_torn_tail: 
 
 
 def _detect_field_aliases(source: Source, file_format: Format) -> bool:
-    """Returns whether the first events use aliases for standard fields, such as `register` for `key`.
+    """Returns whether the first events use other names for standard fields, such as `register` for `key`.
 
-    Raises `HistoryError` if their values seem to be in a field with an unknown name.
+    Raises `HistoryError` if the values of reads or writes seem to be in a field with an unknown name.
     """
     events = _read_head_events(source, file_format)
     was_renamed = [rows_to_history.rename_aliased_fields(event) for event in events]
@@ -302,7 +303,7 @@ def read_history_slow_path(
         _parse_events(text, file_format, times, [], IgnoredTally(), allow_torn_tail=allow_torn_tail), None
     )
     if first_event is not None and rows_to_history.should_read_as_table_row(first_event[1]):
-        # The table reader converts the times itself, whatever the names of their fields.
+        # Pass `times=None` to leave the times unconverted, because the table reader converts them itself.
         return _split_keys_from_operations(read_pass(rows_to_history.read_objects_as_table, times=None))
     history = read_pass(pair_invocations_with_completions, times)
     if has_key_value_pairs(history.columns):

@@ -62,7 +62,7 @@ class Source:
         return len(self._read_prefix(HEAD_BYTES + 1)) <= HEAD_BYTES
 
     def read_bytes(self) -> bytes:
-        """Returns all bytes of a binary format."""
+        """Returns all bytes without decoding them. This is for binary files such as Parquet."""
         return _concatenate_chunks(self._read_chunks())
 
     def blocks(self) -> Iterator[bytes]:

@@ -150,14 +150,15 @@ def _symbols_to_json(text: str) -> str:
     """Translates a match of `_SYMBOLS` to JSON. For example, `, :type :ok` becomes `,"type":"ok"`."""
     symbols = text.strip("{, ").split(" ")
     if text[0] not in "{,":
-        # In `{:f :read, :value nil}`, each field name follows a brace or a comma. This text does not, so it holds
-        # values.
+        # The text has no leading brace or comma, so it contains only values. A field name would have one, as `:f` and
+        # `:value` do in `{:f :read, :value nil}`.
         json_values = ",".join(_JSON_CONSTANTS.get(symbol, f'"{symbol}"') for symbol in symbols)
         if text[-1] == " ":
             json_values += ","
         return json_values
     if not symbols[0].startswith(":"):
-        # A field name would start with a colon. So the comma before this symbol separates list items, as in `[1, nil]`.
+        # This symbol has no leading colon, so it is not a field name. It is a list item after a comma, as in `[1,
+        # nil]`.
         return text.replace(" ", "")
     field_name = symbols[0][1:]
     values = symbols[1:]
@@ -183,7 +184,10 @@ _KV_LOG_MAX_LINE_BYTES = 4096
 
 
 def write_edn(history: History, file: BinaryIO) -> list[str]:
-    """Writes one map per line, as Jepsen's tools expect. Keys become [key value] pairs if those can be read back."""
+    """Writes the history as EDN with one event per line, as Jepsen's tools expect.
+
+    Keys are written inside the values, as [key value] pairs, unless the reader would then misread the file.
+    """
     keys_as_pairs = can_write_as_key_value_pairs(history)
     field_order = dict.fromkeys(("index", "time", "type", "process", "f", "key", "value"))
     for number, event in enumerate(iter_events(history, echo=True)):
@@ -365,11 +369,10 @@ def write_history_txt(history: History, file: BinaryIO) -> list[str]:
 
 
 def write_jepsen_log(history: History, file: BinaryIO) -> list[str]:
-    """Writes a Jepsen log, adapting registers for Porcupine's tests. Returns messages about the information that is
-    lost.
+    """Writes a Jepsen log, and returns messages about the information that is lost.
 
-    Those tests assume that a failed cas found a different value. They do not recognize any other failure, and would
-    treat such an operation as still pending. These other failed operations are therefore omitted.
+    A register history is adapted for Porcupine's tests, which read such logs. Those tests understand only one kind of
+    failure: a cas that found a different value. So all other failed operations are omitted.
     """
     prefix = "INFO  jepsen.util - "
     register = Register()

@@ -82,10 +82,9 @@ def decode_json_lines_block(block: bytes, line_count: int) -> list[FastEvent]:
         events = list(_decode_lines(block))
     except (ValueError, RecursionError):  # msgspec's errors and UnicodeDecodeError are all ValueErrors.
         raise FastPathError from None
-    # msgspec is too lenient: it accepts empty lines, two objects on one line, and objects that span lines.
-    # So require that every line starts with "{" and ends with "}", and that there is one event per line.
-    # That also rules out an object that spans two lines: it would contain "}" directly followed by "{", which is not
-    # valid JSON.
+    # msgspec accepts empty lines, two objects on one line, and objects that span lines. To reject these, require that
+    # every line starts with "{" and ends with "}", and that the numbers of events and lines are equal. One object
+    # cannot span two such lines, because JSON does not allow "}" followed by "{" inside an object.
     opening_count = block.count(b"\n{") + block.startswith(b"{")
     closing_count = block.count(b"}\n") + block.endswith(b"}")
     if not len(events) == opening_count == closing_count == line_count:

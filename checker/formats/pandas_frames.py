@@ -34,10 +34,16 @@ _EVENT_TABLE_COLUMNS = frozenset({"i", "t", "type", "process", "f", "key", "valu
 def to_frame(history: History) -> Any:
     """Returns the history as a pandas `DataFrame` with one row per operation, in invocation order.
 
-    The columns are process, f, key, value, result, error, type (ok, fail or info), invoked and returned (positions in
-    the event order), invoke_index, return_index, invoke_time, return_time (nanoseconds), node, op and workload. The
-    columns fields and result_fields are present only if an operation has extra fields. Unknown values are None in
-    object columns and `pandas.NA` in integer columns.
+    The columns are:
+
+    - process, f, key, value, result, error, node, op and workload.
+    - type: ok, fail or info.
+    - invoked and returned: positions in the event order.
+    - invoke_index and return_index: the indices that the events had in the input.
+    - invoke_time and return_time: times in nanoseconds.
+    - fields and result_fields: present only if some operation has extra fields.
+
+    An unknown value is `pandas.NA` in an integer column, and None in any other column.
     """
     import pandas as pd
 
@@ -99,8 +105,8 @@ def _iter_rows(frame: Any) -> Iterator[tuple[int, dict[Any, Any]]]:
 def _row_to_event(row: dict[str, Any], line: int) -> dict[str, Any]:
     """Converts a data frame row to an event, and decodes the JSON text in its `value` and `error` cells.
 
-    The `key` cell is not decoded, so the number 7 and the string "7" are read as the same key. That is harmless for the
-    histories that Splitbrain records, which never have both.
+    The `key` cell is used as it is. If the keys were saved as text, the key 7 can no longer be told from the key "7".
+    That is harmless for Splitbrain's own histories, which never have both.
     """
     event = {name: cell for name, cell in row.items() if name in EVENT_FIELDS and cell is not None}
     event = {name: cell for name, cell in event.items() if cell != "" or name in {"f", "key"}}

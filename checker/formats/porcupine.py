@@ -40,7 +40,10 @@ class PageOperation(msgspec.Struct, frozen=True):
 
 
 class PageAnnotation(msgspec.Struct, frozen=True):
-    """An annotation between two positions of a visualization. `fields` has other fields, under Porcupine's names."""
+    """An annotation that Porcupine's visualization shows on the timeline, from `start` to `end`.
+
+    `fields` holds the annotation's remaining JSON fields, which are copied to the output unchanged.
+    """
 
     start: int
     end: int
@@ -95,7 +98,10 @@ def _partition_to_json(partition: PagePartition, page_positions: dict[int, int])
 
 
 def _find_longest_partial_linearizations(partials: Sequence[Sequence[dict[str, Any]]]) -> dict[str, int]:
-    """Maps each operation's index to the first, and therefore longest, partial linearization that contains it."""
+    """Maps each operation's index to the index of the longest partial linearization that contains the operation.
+
+    `partials` must be sorted with the longest first.
+    """
     longest: dict[int, int] = {}
     for number, partial in enumerate(partials):
         for step in partial:
@@ -206,7 +212,10 @@ def load(source: Source) -> History:
 
 
 def _list_partition_rows(partitions: Sequence[dict[str, Any]]) -> list[tuple[int | None, dict[str, Any]]]:
-    """Returns the rows of all partitions, each with its key: the partition's index, or None if there is only one."""
+    """Returns a (key, operation) pair for every operation in a Porcupine visualization.
+
+    The key is the index of the operation's partition. It is None if there is only one partition.
+    """
     rows: list[tuple[int | None, dict[str, Any]]] = []
     for index, partition in enumerate(partitions):
         key = None

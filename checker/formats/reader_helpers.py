@@ -83,9 +83,10 @@ def is_transaction(value: Any) -> bool:
 def unwrap_jepsen_independent_transaction(value: Any) -> Any:
     """Turns a `jepsen.independent` transaction, [key steps], into a plain one. Other values are returned unchanged.
 
-    The outer key becomes part of each step's key: [7 [[:r 0 nil]]] becomes [[:r [7 0] nil]]. This preserves the
-    verdict. No transaction spans two outer keys, so by locality the whole history is strictly serializable if the
-    subhistory of each outer key is.
+    The outer key becomes part of each step's key: [7 [[:r 0 nil]]] becomes [[:r [7 0] nil]].
+
+    This does not change the verdict, because no transaction uses two outer keys. The whole history is therefore
+    strictly serializable if the part for each outer key is.
     """
     if not (isinstance(value, list) and len(value) == 2 and isinstance(value[1], list) and value[1]):
         return value
@@ -96,11 +97,10 @@ def unwrap_jepsen_independent_transaction(value: Any) -> Any:
 
 
 def pair_invocations_with_completions(events: NumberedEvents) -> History:
-    """Pairs invocations with completions and returns the history. Raises `HistoryError`.
+    """Pairs invocations with completions and returns the history. Raises `HistoryError` if the events do not pair up.
 
-    If the first event is a completion, the history must consist only of completions, as hand-written examples often
-    do. The start times are then unknown, so all operations are treated as concurrent. Only their results constrain the
-    order, and for transactions also the order within each process.
+    A history may also have only completions, as hand-written examples often do. Its start times are then unknown, so
+    all operations are treated as concurrent. Transaction checks still use the order of each process's operations.
     """
     for line, first_event in events:
         if get_event_process(first_event) != NEMESIS:
@@ -150,9 +150,10 @@ def _insert_invocations(completions: NumberedEvents) -> NumberedEvents:
 
 
 def _reject_ambiguous_pairs(operations: list[Op]) -> None:
-    """Raises `HistoryError` if a history without invocations has only two-element lists as values.
+    """Raises `HistoryError` if a history has no invocations and all its values are two-element lists.
 
-    Such a list could be a [key value] pair or a plain value. Only the invocation of a read, [key nil], would tell.
+    Such a list could be a [key value] pair or a plain value. The checker normally decides by whether reads are invoked
+    with [key nil], which it cannot do without invocations.
     """
     successful = [op for op in operations if op.type == OK and op.key is None and not is_transaction(op.value)]
     if any(op.f == "read" for op in successful) and all(is_two_element_list(op.value) for op in successful):

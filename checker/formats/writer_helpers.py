@@ -25,9 +25,11 @@ Jepsen's tools rely on this: they would conclude that a write which completes wi
 def iter_events(history: History, *, echo: bool = False) -> Iterator[dict[str, Any]]:
     """Yields the events of a history in order, with Splitbrain's field names. Fields that are None are omitted.
 
-    With `echo`, an update without a result completes with its argument (see `ECHOED_FUNCTIONS`). Events at the same
-    position are concurrent, so invocations come before completions. Raises `HistoryError` if the events could not be
-    read back, for example because a process has two pending operations.
+    With `echo`, the completion of an update such as a write repeats the argument if there is no result. Jepsen's tools
+    expect this.
+
+    Raises `HistoryError` if the events could not be read back, for example because a process has two pending
+    operations.
     """
     if has_key_value_pairs(history.columns):
         raise HistoryError("every read has the value [key nil], so the file would be read as a history with keys")
@@ -65,6 +67,8 @@ def _sort_events(columns: Columns) -> tuple[Integers, npt.NDArray[np.bool_]]:
         [columns.invoked, columns.returned[completed_rows], _info_event_positions(columns, info_rows)]
     )
     is_completion = np.arange(len(rows)) >= len(columns)
+    # An invocation and a completion at the same position count as overlapping. Put the invocation first, so that the
+    # operations still overlap in the output.
     order = np.lexsort((is_completion, positions))
     return rows[order], is_completion[order]
 
@@ -88,10 +92,10 @@ def _rows_with_info_event(columns: Columns) -> Integers:
 
 
 def _info_event_positions(columns: Columns, rows: Integers) -> Integers:
-    """Chooses a position in the event order for each `info` event.
+    """Chooses where each `info` event goes in the event order, because the history does not store that.
 
-    An `info` event only has to come after its invocation. Positions that no other event uses are filled first: if the
-    history was read from events, the `info` events were originally there. The remaining ones go at the end.
+    Any place after the operation's invocation is correct. Gaps in the event numbering are used first, because the
+    `info` events of the original file left those gaps. Events that do not fit into a gap go at the end.
     """
     used = np.concatenate([columns.invoked, columns.returned[columns.returned < NEVER]])
     end = int(used.max(initial=-1)) + 1

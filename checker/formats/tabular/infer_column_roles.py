@@ -1,4 +1,7 @@
-"""Works out the role of each table column or event field, such as process, key or start time, from its name."""
+"""Works out from its name what a table column or an event field holds, such as the process, key or start time.
+
+This is called the column's role. For example, a column named "client" has the role "process".
+"""
 
 from __future__ import annotations
 
@@ -57,7 +60,7 @@ _MIN_HEADER_ROLES = 3
 
 
 class Column(NamedTuple):
-    """A table column. `unit_ns` is the length of the time unit in its name, as in "start (ms)", if there is one."""
+    """A table column. If its name has a time unit, as in "start (ms)", `unit_ns` is that unit in nanoseconds."""
 
     position: int
     name: str
@@ -66,7 +69,11 @@ class Column(NamedTuple):
 
 @lru_cache(1 << 10)
 def parse_column_name(name: Any) -> tuple[str | None, int | None]:
-    """Returns the role that a name suggests and its time unit in nanoseconds. Either is None if there is none."""
+    """Returns what a column holds, judging by its name, and the column's time unit in nanoseconds.
+
+    For example, "Start time (ms)" gives ("start", 1_000_000). An unknown name or a missing unit gives None in that
+    place.
+    """
     text = unicodedata.normalize("NFKC", normalize_cell(name))
     unit_ns = None
     if suffix := _UNIT_SUFFIX.search(text):
@@ -100,15 +107,16 @@ def is_known_column_name(name: str) -> bool:
 
 
 def is_header_row(cells: Sequence[Any]) -> bool:
-    """Checks whether a row names enough different roles to be the header of a table of operations."""
+    """Returns whether a row looks like a header: it has several known column names, such as process, key and value."""
     roles = {parse_column_name(str(cell))[0] for cell in cells if normalize_cell(cell)}
     return len(roles - {None}) >= _MIN_HEADER_ROLES
 
 
 def assign_column_roles(header: Sequence[Any], rows: Sequence[Sequence[Any]]) -> tuple[dict[str, Column], list[Column]]:
-    """Returns the column for each role, and the extra columns that have no role. Empty columns are dropped.
+    """Decides which column holds the process, which holds the key, and so on. Empty columns are dropped.
 
-    Raises `HistoryError` if two columns could have the same role.
+    Returns a dict from roles such as "key" to columns, and a list of the remaining columns. Raises `HistoryError` if it
+    is unclear which of two columns to use for a role.
     """
     candidates, extra_columns = _group_by_role(header, rows)
     for fallback_role, role in _FALLBACK_ROLES.items():
@@ -127,7 +135,10 @@ def assign_column_roles(header: Sequence[Any], rows: Sequence[Sequence[Any]]) ->
 def _group_by_role(
     header: Sequence[Any], rows: Sequence[Sequence[Any]]
 ) -> tuple[dict[str, list[Column]], list[Column]]:
-    """Returns the non-empty columns that are candidates for each role, and the non-empty columns without a role."""
+    """Groups the columns by what they seem to hold, such as "key" or "start". Empty columns are dropped.
+
+    Returns the groups, and a list of the columns that were not recognized.
+    """
     names = [_column_name(cell, number) for number, cell in enumerate(header, 1)]
     has_positions = set(_POSITION_COLUMNS) <= set(names)
     candidates: dict[str, list[Column]] = {}

@@ -1,6 +1,7 @@
-"""Builds a history from a table with one row per operation or per event, and applies column aliases to events.
+"""Builds a history from a table with one row per operation or per event.
 
-Events in JSON and EDN may use the same field names as tables do, so both kinds of input get the same verdict.
+Tables may use many names for a column, such as `register` for `key`. This module also translates those names in JSON
+and EDN events, so that the same data gets the same verdict in every format.
 """
 
 from __future__ import annotations
@@ -86,9 +87,10 @@ _T = TypeVar("_T")
 
 
 def should_read_as_table_row(event: Mapping[str, Any]) -> bool:
-    """Checks whether a JSON or EDN object must be read as a table row instead of as an event.
+    """Returns whether a JSON or EDN object needs the table reader, because the event reader cannot handle it.
 
-    This is the case if it describes a whole operation, or if it is an event whose `type` field has another name.
+    There are two cases. The object describes a whole operation, including its start time. Or it has no field named
+    `type`, so the table reader must work out which field holds the event type.
     """
     if "type" not in event and is_header_row(list(event)):
         return True
@@ -106,7 +108,7 @@ def rename_aliased_fields(event: dict[str, Any]) -> bool:
             and event.get("f") in ECHOED_FUNCTIONS
             and is_status_word(event[alias])
         ):
-            continue  # "result": "OK" on an update is a status and not a value, so do not rename the field.
+            continue  # Do not rename this field to `value`. In an update, "result": "OK" is a status and not a value.
         event[standard_name] = event.pop(alias)
         was_renamed = True
     return was_renamed
@@ -134,17 +136,17 @@ def _find_aliases(names: tuple[str, ...]) -> dict[str, str]:
 class ResultFields:
     """Handles events that record the response in a separate field such as `result`, instead of in `value`.
 
-    The checker expects the response in a completion's `value`. So if `value` only repeats the argument of the
-    invocation, it is replaced with the result. The rows of a table are read in the same way.
+    The checker expects the response in a completion's `value`. For example, add(1) may complete with {"value": 1,
+    "result": 5}. Here `value` only repeats the argument, so it is replaced with 5.
     """
 
     def __init__(self) -> None:
         self._arguments: dict[str, Any] = {}
 
     def apply(self, event: dict[str, Any]) -> dict[str, Any]:
-        """Moves a completion's result field into its `value` if needed, in place, and returns the event.
+        """Replaces a completion's `value` with its `result` field, if `value` only repeats the invocation's argument.
 
-        Call this for every event in order, because it remembers the argument of each invocation.
+        Modifies the event and returns it. Call this for every event in order, including the invocations.
         """
         if event.get("type") == INVOKE:
             self._arguments[str(get_event_process(event))] = event.get("value")
@@ -173,7 +175,8 @@ def reject_unrecognized_value_field(events: Sequence[Mapping[str, Any]]) -> None
         candidates = [event for event in events if event.get("f") == f and event.get("type") in {None, event_type}]
         if any("value" in event for event in candidates):
             continue
-        # Skip fields that also occur in operations that do have a `value`: such a field must hold something else.
+        # Look for an unknown field that may hold the missing value. Skip fields that also occur in other kinds of
+        # operation which do have a `value`, because such a field must serve another purpose.
         other_functions = functions_with_values - {f}
         unrelated_names = set(chain.from_iterable(event for event in events if event.get("f") in other_functions))
         for name in chain.from_iterable(candidates):
@@ -211,9 +214,9 @@ def count_header_columns(header: Sequence[Any]) -> int:
 
 
 def read_history_from_table(rows: Sequence[TableRow], header_index: int, *, decimal_comma: bool = False) -> History:
-    """Reads a table whose columns are named in `rows[header_index]`. Raises `HistoryError`.
+    """Reads a table whose columns are named in `rows[header_index]`. Raises `HistoryError` if it is malformed.
 
-    `decimal_comma` means that the table probably comes from a locale in which a point separates thousands.
+    Set `decimal_comma` if the table probably uses European number formats, where 1,5 is a fraction and 1.500 is 1500.
     """
     header = rows[header_index].cells
     width = count_header_columns(header)
@@ -268,9 +271,8 @@ class _TableReader:
         self._columns, self._extra_columns = assign_column_roles(header, [row.cells for row in rows])
         self._header_text = ", ".join(str(cell) for cell in header if normalize_cell(cell))
         self._warnings: list[str] = []
-        # Decide from the header whether the table has a column for results, because that column may be empty if every
-        # result is nil. A column named "result" that holds outcomes such as "ok" is the `type` column, and does not
-        # count.
+        # Look for a result column in the header, because `self._columns` omits empty columns, and all results may be
+        # nil. Do not count a column named "result" that only holds statuses such as "ok".
         result_positions = {position for position, name in enumerate(header) if is_result_column_name(str(name))}
         if "type" in self._columns:
             result_positions.discard(self._columns["type"].position)
@@ -311,7 +313,7 @@ class _TableReader:
         return are_http_statuses(filter(normalize_cell, cells))
 
     def _are_results_http_statuses(self) -> bool:
-        """Checks whether the column named like a result actually holds HTTP status codes, even in the rows of reads."""
+        """Returns whether the result column holds HTTP status codes instead of the values that reads returned."""
         f, value, result = (self._columns.get(role) for role in ("f", "value", "result"))
         if (
             f is None
@@ -320,8 +322,8 @@ class _TableReader:
             or not self._has_http_statuses(result)
         ):
             return False
-        # Without a value column, the result column may be the only place for the values that reads returned. So take it
-        # for HTTP statuses only if the table has an unrecognized column that could hold those values.
+        # The table has no value column, so the numbers in the result column may be the values that reads returned.
+        # Treat them as HTTP statuses only if another, unrecognized column could hold those values.
         if value is None:
             codes = {status_code(row.cells[result.position]) for row in self._rows} - {None}
             has_unknown_column = not all(is_known_column_name(column.name) for column in self._extra_columns)
@@ -335,7 +337,7 @@ class _TableReader:
         )
 
     def _treat_columns_as_extra(self, *roles: str) -> None:
-        """Takes these roles away from their columns, which then count as extra, user-defined columns."""
+        """Stops using the given standard columns, such as "start" and "end", and keeps their cells as extra fields."""
         self._extra_columns += [self._columns.pop(role) for role in roles if role in self._columns]
 
     def _iter_filled_cells(self, event_types: Sequence[str | None]) -> Iterator[dict[str, Any]]:
@@ -529,10 +531,10 @@ class _TableReader:
         return times
 
     def _check_thousands_separators(self, columns: Sequence[Column]) -> None:
-        """Warns about a time such as 1.500, where the point could be a thousands separator.
+        """Warns if the times all look like 1.500, which could mean either 1.5 or 1500.
 
-        Raises `HistoryError` instead if the table seems to use decimal commas. The ambiguity does not affect the order
-        of the operations.
+        A warning is normally enough, because both readings put the operations in the same order. But if the table seems
+        to use European number formats, reading 1.500 as 1.5 is probably wrong, so this raises `HistoryError`.
         """
         example = find_time_with_possible_thousands_separator(
             row.cells[column.position] for row in self._rows for column in columns

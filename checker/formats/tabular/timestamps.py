@@ -126,15 +126,15 @@ def infer_time_unit(numbers: npt.NDArray[Any], *, has_decimal_point: bool = Fals
 
     epoch_units = set(np.unique(_epoch_units_ns(numbers)).tolist())
     if 0 not in epoch_units:
-        # Every number looks like a Unix timestamp, but it could also come from a monotonic clock, in nanoseconds since
-        # boot. After a short uptime, such a clock is as large as a Unix timestamp in seconds or milliseconds. It takes
-        # weeks to reach one in microseconds, so that unit and nanoseconds are trusted.
+        # Every number looks like a Unix timestamp, but it could also be nanoseconds since boot. For example,
+        # 1,700,000,000 is a Unix time in seconds, or 1.7 s of uptime. Timestamps in microseconds or nanoseconds are
+        # trusted, because an uptime would take weeks to grow that large.
         is_unambiguous = len(epoch_units) > 1 or epoch_units <= {_MICROSECOND, 1}
         if is_unambiguous or is_fractional or too_fast_for_nanoseconds:
             return TimeUnit(nanoseconds=None)
     if is_fractional and could_be_seconds:
-        # Times with fractions could be seconds or milliseconds. If milliseconds would put the events implausibly close
-        # together, seconds are certain. Otherwise they are only a guess, and the user gets a warning.
+        # Times with fractions could be seconds or milliseconds, and seconds are assumed. Warn the user about this
+        # guess, unless milliseconds would put the events impossibly close together.
         if mean_interval * _MILLISECOND < _MIN_PLAUSIBLE_INTERVAL_NS:
             return TimeUnit(_SECOND)
         return TimeUnit(_SECOND, "seconds")
@@ -188,8 +188,8 @@ def convert_time_columns_to_ns(
 def reject_thousands_separators(timestamps: Iterable[Timestamp | None]) -> None:
     """Raises `CellError` if the times seem to use a point as a thousands separator.
 
-    For example, in a column with 999 and 1.500, the second time may mean 1500 or 1.5. The sign of this is that some
-    numbers have exactly three decimals, and all others have none.
+    For example, in a column with 999 and 1.500, the second time may mean 1500 or 1.5. The error is raised if some
+    numbers have exactly three decimals and all others have none.
     """
     numbers = _extract_numeric_times(timestamps)
     if set(map(_count_decimal_places, numbers)) == {0, 3}:
@@ -222,8 +222,8 @@ def is_never_returned_sentinel(end_time: Any) -> bool:
             return False
     if not isinstance(end_time, int | float):
         return False
-    # 2**53 - 1 is JavaScript's largest safe integer.
-    # 2**63 and 2**64 are compared approximately, because floats and spreadsheets round them.
+    # Test clients write "never" as infinity or as their largest integer: 2**53 - 1 in JavaScript, and about 2**63 or
+    # 2**64 elsewhere. Accept numbers close to the last two, because floats and spreadsheets round them.
     return end_time in {math.inf, 2**53 - 1} or any(
         0.999999 * limit < end_time < 1.000001 * limit for limit in (2**63, 2**64)
     )
@@ -326,7 +326,7 @@ class EventTimes:
         """Yields the events with their time converted to nanoseconds in the field `t`.
 
         Raises `HistoryError` if the history mixes kinds of time, such as dates and numbers. Raises `LateFractionError`
-        if a time has a fraction although all sampled times were integers.
+        if the first events had only integer times, but a later time has a fraction.
         """
         for line, event in events:
             raw_time = _event_time(event)

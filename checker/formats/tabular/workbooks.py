@@ -1,7 +1,8 @@
 """Reads the cells of XLSX, XLS and ODS workbooks with python-calamine, which is imported on first use.
 
-calamine allocates the whole rectangle around the filled cells of a sheet, so one stray cell in the last row costs a
-gigabyte. The zipped formats are therefore measured first, and an XLSX file with large gaps is rewritten without them.
+calamine allocates memory for every cell in the rectangle that encloses a sheet's data. One stray cell far from the
+table can therefore cost a gigabyte. So for XLSX and ODS files, the size of each sheet is checked before loading. An
+XLSX file with large gaps is first rewritten without its empty rows and columns.
 """
 
 from __future__ import annotations
@@ -192,7 +193,10 @@ def _column_letters(number: int) -> bytes:
 
 
 def _enforce_ods_size_limits(content: bytes) -> None:
-    """Measures the sheets of an ODS file, in which one element can stand for any number of equal rows or cells."""
+    """Raises an error if a sheet of an ODS file has too many cells to load.
+
+    The file's size does not show this, because one XML element can stand for any number of repeated rows or cells.
+    """
     row = column = width = 0
     for tag in input_limits.iter_with_budget_checks(_ODS_TAG.finditer(content)):
         count = 1
