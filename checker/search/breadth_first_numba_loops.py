@@ -212,8 +212,8 @@ def run_frontier_sweep(
 
     After about `max_steps` steps it returns PAUSED, and the next call resumes there.
 
-    Callers must not pass `source_checksum`. It exists because its default value changes with the source files, and that
-    makes numba recompile this function instead of loading outdated code from its cache.
+    Do not pass `source_checksum`. Its default value changes whenever the source files change, which stops numba from
+    loading outdated code from its cache.
     """
     scalars, events, returned = memory.scalars, inputs.events, inputs.returned
     scalars[STEPS] = 0
@@ -367,10 +367,10 @@ def _process_info_op(inputs: SweepInput, memory: SweepMemory, index: int) -> int
 
 @compile_numba_helper
 def _process_return(inputs: SweepInput, memory: SweepMemory, index: int, max_steps: int) -> int:
-    """Processes a return event: computes all search states in which the returning operation is linearized.
+    """Processes a return event: finds all search states in which the operation that returned is linearized.
 
-    These replace the current search states. It is enough to try the sequences of open operations that end in the
-    returning one (just-in-time linearization, Lowe 2017).
+    These become the current search states. The search only tries sequences of running operations that end with the
+    returned one. This is enough, and is known as just-in-time linearization (Lowe 2017).
     """
     scalars, rows = memory.scalars, memory.rows
     slot = inputs.slot_of_op[index]
@@ -830,14 +830,13 @@ def _add_to_used_info_op_count(rows: Int64Array, row: int, group: int, count: in
 def _has_used_no_more_info_ops(rows: Int64Array, row: int, other: int) -> bool:
     """Compares two search states by how many indeterminate operations of each kind they have linearized.
 
-    Returns True if no count of `row` exceeds that of `other`.
-
-    One subtraction compares the four 16-bit counters in a 64-bit word. For each counter, it computes 0x8000 + (the
-    count of `other`) - (the count of `row`). Counts are below 0x8000, so the result is positive and never borrows from
-    the next counter. The result keeps its top bit, 0x8000, unless `row` has the larger count.
+    Returns True if no count of `row` exceeds the same count of `other`.
     """
     top_bits = uint64(_COUNTER_TOP_BITS)
     for word in range(USED, rows.shape[1]):
+        # One subtraction compares the four 16-bit counters in a 64-bit word. For each counter, it computes 0x8000 +
+        # (the count of `other`) - (the count of `row`). Counts are below 0x8000, so this never borrows from the next
+        # counter. The result keeps its top bit, 0x8000, unless `row` has the larger count.
         if ((uint64(rows[other, word]) | top_bits) - uint64(rows[row, word])) & top_bits != top_bits:
             return False
     return True
