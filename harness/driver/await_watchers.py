@@ -1,10 +1,10 @@
 """Waits at the end of a run until every watcher has received the last acknowledged change.
 
-A watcher first gets a moment to catch up on the stream that it has. The connection of that stream may have died
-unnoticed during a fault, so a watcher that is still behind then resumes on a new stream. The checker decides from the
-recorded operations whether a stream has stalled (`checker/models/watch.py`).
+A watcher is a client that receives a stream of changes, like an etcd watch. It first gets a moment to catch up on its
+current stream. If it is still behind, it opens a new stream, because a fault may have silently broken the old
+connection. The checker later decides whether a stream has stalled (`checker/models/watch.py`).
 
-A node with a damaged file may stop serving watches. It is reported as unresponsive then, which is no violation.
+A node with a damaged file is allowed to stop serving watches. It is reported as unresponsive, not as a violation.
 """
 
 from __future__ import annotations
@@ -27,14 +27,18 @@ OLD_STREAM_TIMEOUT_NS = 2 * SECOND
 
 
 def await_watchers(loop: LoopState) -> None:
-    """Lets the watchers of each node catch up. Does nothing unless the cluster has fully recovered."""
+    """Waits until the watch clients of every node have received the last acknowledged change.
+
+    Does nothing unless the cluster has fully recovered from its faults.
+    """
     log = loop.log
     if not loop.newest_revisions or loop.unhealed_nodes or log.unread_keys or log.unresponsive_nodes:
         return
     loop.progress.print_message("waiting until all watchers have received the last change")
     worker_by_node = {loop.home_node_of(worker): worker for worker in loop.workers}
     damaged_nodes = corrupted_nodes(log)
-    # The wait ends at the first watcher that stays behind, so a damaged node must not come before a healthy one.
+    # The loop below stops at the first watcher that cannot catch up. Nodes with damaged files come last, so that a
+    # stuck watcher on a damaged node cannot keep the healthy nodes from being tested.
     nodes = sorted(loop.nodes_expected_to_serve(), key=lambda node: node in damaged_nodes)
     for workload, revision in loop.newest_revisions.items():
         for node in nodes:
@@ -60,7 +64,8 @@ def _catch_up(loop: LoopState, worker: Worker, op: Op) -> bool:
         if result is not None and result["next"] > result["start"]:
             deadline_ns = loop.new_recovery_deadline()
         elif result is not None and result["next"] <= op.value["until"]:
-            # The new stream has stalled. At a healthy node, the checker reports that.
+            # The new stream has delivered nothing. If the node's files are damaged, the stall is reported here.
+            # Otherwise the checker finds the stall in the history.
             if is_damaged:
                 _report_unresponsive_node(loop, worker, op)
             return False
@@ -68,9 +73,10 @@ def _catch_up(loop: LoopState, worker: Worker, op: Op) -> bool:
 
 
 def _resume_and_wait(loop: LoopState, worker: Worker, op: Op, *, may_stall: bool) -> dict[str, Any] | None:
-    """Replaces the watcher's stream, and waits on the new one.
+    """Opens a new stream for the watcher, and waits for changes on that stream.
 
-    The checker blames a stall only on an operation that both resumes and waits, so `may_stall` separates the two.
+    The checker reports a stall only if a single operation both opens a stream and waits in vain. With `may_stall`,
+    opening and waiting are therefore sent as two operations, so that a stall is not reported.
     """
     timeout_ns = loop.recovery_timeout_ns
     if not may_stall:
@@ -82,7 +88,8 @@ def _resume_and_wait(loop: LoopState, worker: Worker, op: Op, *, may_stall: bool
 
 
 def _report_unresponsive_node(loop: LoopState, worker: Worker, op: Op) -> None:
-    # If no watch has ever worked, the adapter may have a wrong path or password. The checker's verdict is then unknown.
+    # Blame the node only if some watch has worked in this run. If none has, the adapter may simply be misconfigured,
+    # for example with a wrong password.
     if loop.has_watch_delivered_change:
         loop.log.unresponsive_nodes.append((op.workload, loop.home_node_of(worker)))
 

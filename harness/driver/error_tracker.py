@@ -48,9 +48,9 @@ class ErrorTracker:
                 self._final_read_errors.pop((read, attempt.node), None)
 
     def final_read_error(self, read: Hashable, node: str) -> str | None:
-        """Returns the adapter's exception if its bug made the last try of this read on `node` fail, and else None.
+        """Returns the exception that the adapter's code raised in the latest try of an end-of-run read, or None.
 
-        This covers only the reads at the end of a run. If `node` is `ANY_NODE`, an exception on any node is returned.
+        Only tries on `node` are considered. Pass `ANY_NODE` to consider all nodes.
         """
         for (failed_read, failed_node), error in self._final_read_errors.items():
             if failed_read == read and node in {ANY_NODE, failed_node}:

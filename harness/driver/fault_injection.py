@@ -27,9 +27,8 @@ def run_due_fault_actions(loop: LoopState, now_ns: int) -> None:
             loop.cluster.inject(fault)
         loop.kills_awaiting_leader.clear()
     if loop.fault_timing.must_hold(scheduler, loop.unrecovered_faults, now_ns):
-        # The cluster is not ready for another fault, so all remaining faults are shifted to a later time. The shift
-        # includes the time by which the next fault is already overdue. If that fault is 3 s overdue, for example, a
-        # shift of only 1 s would leave it due, and it would start anyway.
+        # The cluster is not ready for another fault, so postpone all remaining faults. The next fault may already be
+        # overdue. So the delay is measured from that fault's due time, which moves the fault into the future.
         scheduler.suspend_schedule(min(now_ns, scheduler.next_due_ns), now_ns + RETRY_INTERVAL_NS)
         loop.log.faults_delayed = True
     for action in scheduler.pop_due_actions(now_ns):
@@ -46,10 +45,12 @@ def end_or_cancel_remaining_faults(loop: LoopState) -> None:
 
 
 def schedule_extra_fault(loop: LoopState, name: str) -> None:
-    """Adds an unplanned fault to a run that is being extended, and schedules it to start now.
+    """Starts one more fault now, in a run that has been extended because it has tested too little.
 
-    `name` is a fault type, which stands for the run's faults of that type, or an aimed fault such as `kill:cache`.
-    Does nothing if less than half of the fault's duration fits into the time that the run has left.
+    `name` is either a fault type such as `kill`, or a type with a role such as `kill:cache`. For a plain type, the
+    fault is chosen among the run's `--faults` of that type.
+
+    Does nothing if the run would end before half of the fault's duration has passed.
     """
     log, plan, now_ns = loop.log, loop.plan, loop.elapsed_ns()
     fault_type = parse_fault_type_from_name(name)
@@ -80,7 +81,8 @@ def _apply_scheduler_action(loop: LoopState, action: SchedulerAction, now_ns: in
 def _start_fault(loop: LoopState, action: StartFault) -> None:
     fault = action.fault
     if loop.fault_timing.would_exceed_outage_limit(fault, loop.unrecovered_faults):
-        # A fault with a fixed time normally waits instead. This one follows an event, or was due together with another.
+        # Skip this fault, because it would take down too many nodes. Such a fault is normally postponed before it gets
+        # here. That does not work if an event triggered it, or if two faults were due at the same time.
         del loop.fault_scheduler.active_faults[fault.id]
         evidence = {"reason": "another fault had taken down as many nodes of its role as `at_most_down` allows"}
         handle_fault_progress(loop, FaultProgress(fault.id, FaultPhase.NOT_REACHED, loop.cluster.now(), {}, evidence))

@@ -136,8 +136,8 @@ def run_final_reads(loop: LoopState) -> None:
         # Retrying is pointless if all reads have succeeded, or if only nodes that keep crashing are left.
         if {read.node for read in pending} <= loop.log.crash_looping_nodes(started_at_ns):
             break
-        # This waits for a fixed time. `poll_cluster` would return as soon as any node reports an event, so the retries
-        # would follow each other without a pause.
+        # Pause before retrying the missing reads. `poll_cluster` would not give a real pause, because it returns as
+        # soon as any node reports an event.
         wait_before_retry(loop, deadline_ns)
     _record_missing_reads(loop, _list_missing_reads(loop, reads))
 

@@ -1,11 +1,10 @@
 """Runs the phases in which clients send operations: first without faults (the baseline), and then with faults.
 
-A run passes only if it has tested enough, for example if enough operations have succeeded. If more time can meet such a
-pass criterion, the run is extended to at most twice its planned length: either the baseline lasts longer, or extra
-faults follow the planned ones.
+A run passes only if it has tested enough, for example if enough operations have succeeded. A run that falls short may
+be extended to twice its planned length. Either the baseline lasts longer, or extra faults follow the planned ones.
 
-Replays and chaos runs are not extended. They end as planned, unless a scripted fault (one that never overlaps
-another) is active at that time. Then they end when that fault has finished.
+Replays and runs with `--faults chaos` are not extended in this way. They run past their planned end only to let a fault
+with several steps finish.
 """
 
 from __future__ import annotations
@@ -107,8 +106,8 @@ def extend_run_until_pass_criteria_met(loop: LoopState) -> None:
     if not _can_extend_run(loop):
         return
     if log.faults_delayed:
-        # Faults that were postponed may still be waiting. They are cancelled first, so that they count as missing when
-        # the next line works out whether the run has tested enough.
+        # Cancel the postponed faults that have not started yet. The next line checks whether enough faults have run,
+        # and must not count on faults that will never start.
         end_or_cancel_remaining_faults(loop)
     unmet = find_criteria_needing_longer_run(log)
     if not unmet:
@@ -160,8 +159,8 @@ def _announce_extension(loop: LoopState, unmet: Collection[PassCriterion]) -> No
 def update_progress_line(loop: LoopState, now_ns: int) -> None:
     """Updates the progress line four times per second, and also after every 1,000 operations.
 
-    In a simulation, these are simulated seconds, each of which can take minutes of real time. Counting operations too
-    keeps the line moving in that case.
+    The simulator uses simulated time, and one simulated second can take minutes. There, the operation count keeps the
+    line from freezing.
     """
     operation_count = len(loop.log.completions)
     tick = now_ns * PROGRESS_UPDATES_PER_SECOND // SECOND + operation_count // OPS_PER_PROGRESS_UPDATE

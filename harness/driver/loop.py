@@ -69,10 +69,10 @@ def create_run_loop_state(
         load = _create_generated_load(plan, cluster.timing, timeouts)
     else:
         load = ScriptedLoad(operations, timeouts)
-    # A run that has tested too little to pass may be extended to twice its length, with three exceptions.
-    # A replay must end when its recorded operations do.
-    # A run that starts its faults at once is one of thousands of short runs in a search for bugs, and must stay short.
-    # A run that repeats an extended run already has the extended length.
+    # A run that has tested too little to pass may be extended to twice its length. Three kinds of run may not:
+    # - A replay, because it must end when its recorded operations do.
+    # - A run without a fault-free first phase. A bug search makes thousands of these, so they must stay short.
+    # - A repeat of a run that was extended, because it already has the extended length.
     may_extend = not is_replay and log.baseline_end_ns > 0 and not log.planned_faults_end_ns
     latest_end_ns = plan.end_ns * 2 if may_extend else plan.end_ns
     return LoopState(
@@ -171,9 +171,10 @@ def _start_run(loop: LoopState) -> bool:
 
 
 def _await_first_leader(loop: LoopState) -> tuple[list[NodeEvent], bool]:
-    """Polls until each role with a leader has elected one, or an invariant breaks.
+    """Waits until the cluster has elected its first leader. Stops early if a node reports a broken invariant.
 
-    Returns the events so far, and False on a timeout.
+    If the store has several groups of nodes (roles) that elect leaders, this waits for all of them. Returns the node
+    events received so far, and a flag that is False if the wait timed out.
     """
     if not loop.plan.has_leader:
         return [], True

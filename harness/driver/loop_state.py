@@ -38,8 +38,8 @@ class ReadId(NamedTuple):
 
     @classmethod
     def from_op(cls, op: Op) -> ReadId:
-        # A transaction is a list of [function, key, value] steps. In a read, the value is the result, which can differ
-        # each time. So only the function and the key go into the id.
+        # A transaction is a list of [function, key, value] steps. The values are left out of the `ReadId`, because they
+        # hold the results, which can differ each time the read is repeated.
         argument = [step[:2] for step in op.value] if op.f == "txn" else op.value
         return cls(op.workload, op.key, str(argument))
 
@@ -64,7 +64,8 @@ class LoopState:
     fault_timing: FaultTiming
 
     # The following fields are optional. The code that creates the loop may set them before the run starts.
-    # The loop calls this just before it starts the run's clock. It can do set-up work, or wait for another run.
+
+    # The loop calls `before_load` just before it starts the run's clock, to do set-up work or to wait for another run.
     before_load: Callable[[], object] = lambda: None
     has_found_violation: Callable[[], bool] = lambda: False  # The load stops early once this callback returns True.
     introspection: Introspection | None = None
@@ -73,13 +74,13 @@ class LoopState:
     start_ns: int = 0  # `start_ns` is the time on the cluster's clock at which the run started.
     # These are the ids of the faults that have started and are not over yet.
     unrecovered_faults: set[str] = field(default_factory=set)
-    # These faults (by id) should kill the leader. They are postponed until there is one.
+    # These faults are due to kill the leader, but are waiting because there is no leader. The keys are fault ids.
     kills_awaiting_leader: dict[str, Fault] = field(default_factory=dict)
-    # These nodes served reads before the first fault. If that is all of them, the store lets followers serve reads.
+    # These nodes served reads before the first fault. If every node did, then followers can serve reads in this store.
     baseline_read_nodes: set[str] = field(default_factory=set)
     # This maps (workload, key) of each queue to the elements that were enqueued and not dequeued yet.
     queued_elements: dict[tuple[str, str], set[Any]] = field(default_factory=dict)
-    # This maps each workload with watches to the highest revision that an update has returned.
+    # For each workload that tests watches, this holds the highest revision number that any update has returned.
     newest_revisions: dict[str, int] = field(default_factory=dict)
     last_watch_result: dict[str, Any] | None = None
     has_watch_delivered_change: bool = False
@@ -96,7 +97,8 @@ class LoopState:
     served_final_reads: set[tuple[ReadId, str]] = field(default_factory=set)
     has_committed_probe: bool = False  # This becomes True once a test write succeeds after all faults have ended.
 
-    # Commit events are logged only periodically. This holds each node's latest commit event until then.
+    # This holds each node's latest commit event that has not been logged yet. Commits are frequent, so only the latest
+    # one is logged, twice a second.
     pending_commit_samples: dict[str, dict[str, Any]] = field(default_factory=dict)
     next_commit_sample_ns: int = 0
     last_progress_tick: int = -1
@@ -135,5 +137,5 @@ class LoopState:
         return self.client_nodes[worker.number % len(self.client_nodes)]
 
     def nodes_expected_to_serve(self) -> list[str]:
-        """Returns the nodes that must serve requests. A node that refused to start on a corrupted disk is excused."""
+        """Returns the nodes that must serve requests: all except those that refused to start on a corrupted disk."""
         return [node for node in self.client_nodes if node not in self.log.refused_starts]

@@ -56,8 +56,8 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     recurrence: tuple[int, int] = msgspec.field(default=(0, 0), name="recurs")
     # `summary` explains the failure to a human reader, line by line.
     summary: tuple[str, ...] = msgspec.field(default=(), name="story")
-    # A run that has tested too little is extended, which moves its phases. `periods` then lets a replay use the same
-    # times. It holds the time at which faults began, at which they really ended, and at which they were planned to end.
+    # `periods` lets a replay use the same timing as a run that lasted longer than planned. It holds three times: (start
+    # of the faults, actual end of the faults, planned end of the faults).
     periods: tuple[int, int, int] = (0, 0, 0)
 
 
@@ -103,8 +103,8 @@ def _generate_chaos_with_environment(plan: Plan) -> Scenario:
     allowed_faults = [fault for fault in chaos.faults if fault.family not in excluded_types]
     conditions = chaos.conditions
     if MEMBERS.name in excluded_types:
-        # The generated scenario may start with only some nodes as members, and add the others later. Without membership
-        # changes, those would never join. `founders=0` makes all nodes members from the start.
+        # Membership changes are turned off, so a node that starts outside the cluster could never join it. `founders=0`
+        # makes all nodes members from the start.
         conditions = msgspec.structs.replace(conditions, founders=0)
     faults = remove_dangling_references(allowed_faults, plan.faults_end_ns)
     return Scenario(plan, conditions, faults, strategy=chaos.strategy)

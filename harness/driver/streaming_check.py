@@ -62,7 +62,7 @@ class StreamingChecks:
 
 
 class InvariantMonitor:
-    """Evaluates a workload's invariants on the responses that were appended to the history since the last call."""
+    """Follows the history file as it grows, and checks each new response against a workload's invariants."""
 
     def __init__(self, history: Path, declaration: InvariantWorkload) -> None:
         self._history = history
@@ -75,7 +75,9 @@ class InvariantMonitor:
         for event in self._read_new_events():
             op = self._pairer.add_event(event) if event.get("workload") == self._declaration.name else None
             if op is not None and op.type == OK:
-                with contextlib.suppress(InvariantError):  # The check after the run reports a bug in an invariant.
+                # If the invariant's own code has a bug, ignore the error here. The final check of the history reports
+                # it.
+                with contextlib.suppress(InvariantError):
                     self._has_violation |= evaluate_response_invariant(self._declaration, op) is not None
         return self._has_violation
 

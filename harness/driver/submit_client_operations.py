@@ -38,7 +38,8 @@ def invoke_operation(loop: LoopState, invocation: Invocation, preferred_node: st
     if loop.is_final_phase and _is_known_to_be_healed(loop, preferred_node):
         details["final"] = True
     if op.f in WORKLOADS[op.workload].reads:
-        details["readonly"] = True  # Reports are made without the workload's file.
+        # Mark reads in the history, because reports are built without loading the workload's code.
+        details["readonly"] = True
     # The start time is recorded before the request is sent. If it were recorded afterwards, the operation might take
     # effect before its recorded start, and the checker could report a violation in a correct store.
     _append_history_event(loop, worker, op, loop.elapsed_ns(), details)
@@ -172,11 +173,9 @@ def _nodes_that_served_read(loop: LoopState, completion: Completion) -> list[str
     """Returns the nodes that a successful read has shown to be working.
 
     These are the node that served the read, and any nodes that redirected the client on the way.
-
-    In some stores only the leader serves reads, and a healthy follower responds "unavailable" instead of redirecting.
-    Such a follower is included too. The exception is a store in which all nodes served reads before the first fault,
-    because there "unavailable" is not what a healthy node says.
     """
+    # If only the leader serves reads, a healthy follower may respond "unavailable" instead of redirecting. But if every
+    # node served reads before the first fault, "unavailable" means that the node is not working.
     unavailable_means_redirect = len(loop.baseline_read_nodes) < len(loop.client_nodes)
     redirecting_nodes = [
         attempt.node

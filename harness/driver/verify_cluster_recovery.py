@@ -36,10 +36,13 @@ def heal_all_faults(loop: LoopState) -> None:
 
 
 def check_recovery(loop: LoopState) -> bool:
-    """Checks that the healed cluster elects a leader, commits and converges. Returns False if it does not.
+    """Checks that the healed cluster elects a leader, commits and converges.
 
-    A failure is recorded as a liveness violation. The check needs access to the nodes' internal state, and is skipped
-    without it. It is also skipped while a fault is still active, or if corrupted disks have left no majority of nodes.
+    If it does not, records a liveness violation and returns False. The check is skipped, and returns True, if:
+
+    - the harness cannot inspect the nodes' internal state,
+    - a fault is still active, or
+    - so many nodes have refused to start on corrupted disks that no majority is left.
     """
     has_majority = 2 * len(loop.nodes_expected_to_serve()) > len(loop.plan.node_ids)
     if loop.introspection is None or not has_majority or loop.unrecovered_faults:

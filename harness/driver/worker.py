@@ -1,9 +1,13 @@
-"""Turns an operation into a request, and classifies its attempts as ok, fail or info.
+"""Turns an operation into a request, and classifies the outcome as ok, fail or info.
 
-This is the only place that decides what a response or an error means; `harness/adapter_check/cluster_test_fixture.py`
-uses it too. An update is `fail` only if it certainly did not happen. If it may have happened, it is `info`, and the
-worker continues as a new process, as in Jepsen. Workers never retry. The cluster's clients do, under one idempotency
-key, and all of their attempts belong to one operation.
+An update is `fail` only if it certainly did not happen. If it may have happened, it is `info`, and the worker continues
+as a new process, as in Jepsen.
+
+A worker submits each operation once. The client code below it may retry the request, always with the same idempotency
+key. All of those attempts count as one operation.
+
+No other module decides what a response or an error means. `harness/adapter_check/cluster_test_fixture.py` uses this
+module too.
 """
 
 from __future__ import annotations
