@@ -1,9 +1,11 @@
-"""Prepares scripted faults, which never overlap another fault, for replaying and minimizing a failure.
+"""Adapts faults with several steps ("scripted faults"), so that a failed run can be replayed and minimized.
 
-Examples are crashes at a chosen system call, and compound faults. Their fault types have the flag `exclusive`.
+An example is a crash at a chosen system call. No other fault runs at the same time as a scripted fault (see
+`FaultType.exclusive`).
 
-Such a fault waits for writes, elections and restarts. So its duration differs in each run, and all later faults shift.
-A replay therefore needs extra time, and its clients must run until the faults are over.
+Between its steps, a scripted fault waits for writes, elections and restarts. So it takes a different time in each run,
+and may delay all later faults. A replay therefore needs extra time, and its clients must keep running until the last
+fault has ended.
 """
 
 from __future__ import annotations
@@ -40,15 +42,15 @@ def is_scripted_fault(fault: Fault) -> bool:
 
 
 def has_scripted_faults(scenario: Scenario) -> bool:
-    """Returns whether the scenario runs on real nodes and has a fault that must not overlap any other fault."""
+    """Returns whether the scenario runs on real nodes and has a multi-step fault, such as a crash at a system call."""
     return scenario.plan.cluster != "sim" and any(map(is_scripted_fault, scenario.faults))
 
 
 def adapt_scripted_faults_for_replay(scenario: Scenario, reached_fault_ids: Collection[str]) -> Scenario:
-    """Adapts a scenario for a replay if it has scripted faults, which take several steps and never overlap.
+    """Prepares a scenario with scripted (multi-step) faults for a replay.
 
-    Faults that never started in the original run are dropped. A fault chooses where to crash the node only when it
-    starts, so a faster replay that reached them would test something new.
+    Faults that never started in the original run are dropped. A faster replay might get far enough to start them, and
+    would then test something that the original run did not.
 
     The recorded client operations are dropped too, and the clients generate new ones. The recording has gaps wherever
     the original cluster was unavailable, and the replay's outages will come at other times.
@@ -60,11 +62,11 @@ def adapt_scripted_faults_for_replay(scenario: Scenario, reached_fault_ids: Coll
     faults = remove_dangling_references(reached_faults, faults_end_ns)
     last_start_ns = max((fault.at for fault in faults if isinstance(fault.at, int)), default=0)
     faults_end_ns = max(faults_end_ns, last_start_ns + extra_run_time_for_slow_faults_ns(faults))
-    # Derive the duration from the faults instead of keeping the original one. The original run may have been far too
-    # long, if its last fault kept waiting for a node that could not start.
+    # End the replay shortly after its faults. The original run's duration is not reused, because that run may have
+    # spent a long time waiting for a node that could not start.
     plan = replace(plan, seconds=round((faults_end_ns + LOAD_AFTER_FAULTS_NS) / SECOND, 1))
-    # These are the times at which the faults begin, end, and were planned to end. Setting the third one marks the run
-    # as already extended, which keeps the replay from adding faults of its own.
+    # The values are (start of the faults, actual end, planned end). A planned end is normally recorded only for a run
+    # that was extended with extra faults. Setting it here keeps the replay from being extended.
     periods = baseline_end_ns, faults_end_ns, faults_end_ns
     return replace(scenario, plan=plan, faults=faults, operations=None, periods=periods)
 
@@ -84,7 +86,7 @@ def extra_run_time_for_slow_faults_ns(faults: Sequence[Fault]) -> int:
 
 
 def close_gaps_between_faults(faults: Sequence[Fault], max_gap_ns: int) -> list[Fault]:
-    """Moves faults earlier, so that at most `max_gap_ns` passes idly before and after each scripted fault.
+    """Moves faults earlier, so that the pause before and after each multi-step fault is at most `max_gap_ns`.
 
     The faults must have fixed times, and be sorted by their start.
     """
@@ -99,9 +101,10 @@ def close_gaps_between_faults(faults: Sequence[Fault], max_gap_ns: int) -> list[
 
 
 def disable_torn_writes(fault: Fault) -> Fault:
-    """Returns a copy of the fault whose power cut loses all unsynced data instead of a random part of it.
+    """Returns a copy of the fault in which a power cut loses all unsynced data.
 
-    This is easier to reproduce, because the part that survives differs between runs even with the same seed.
+    Otherwise a random part of that data may survive. The part differs between runs even with the same seed, which makes
+    a failure hard to reproduce.
     """
     return _override_active_parameters(fault, {"survives": 0})
 
@@ -115,8 +118,8 @@ def generate_simpler_crash_faults(fault: Fault) -> Iterator[Fault]:
     if fault.family != CRASH.name:
         return
     first_crash_only = _override_active_parameters(fault, SINGLE_CRASH_PARAMETERS)
-    # The fault's top-level parameters also describe its first crash. Remove those, or else a variant that keeps only a
-    # later crash would inherit them.
+    # Keep only the parameters that do not describe a specific crash. Each variant below adds the parameters of one
+    # later crash, and must not inherit those of the first crash.
     shared_parameters = {
         name: value for name, value in first_crash_only.parameters.items() if name not in Crash.__struct_fields__
     }

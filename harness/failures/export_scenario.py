@@ -1,14 +1,15 @@
-"""Converts a failing simulated run into a scenario for a real cluster, whose faults follow events instead of times.
+"""Converts a failing simulated run into a scenario for a real cluster.
 
-A fixed time hits another protocol state on another cluster, but "3 ms after the 2nd leader is elected" hits the same
-state (see `find_fault_triggers.py`). For each fault, the export picks the trigger that reproduces the failure most
-often in simulations that resemble the real cluster, with slow starts and TCP. If the triggers are equally good, it
-keeps its first guess. These simulations are analyzed as a real run is: by the history and the nodes' events, and not by
-the simulator's checks after each step.
+Real nodes run at another speed, so a fault at a fixed time would hit them in another state. The export therefore ties
+each fault to an event, such as "3 ms after the 2nd leader is elected" (see `find_fault_triggers.py`).
 
-The result still fails in such a simulation. If it is shrunk and exported once more, it needs nothing that only the
-simulator can do or observe. That matters because a scenario that was shrunk with the simulator's checks ends at the
-first internal violation, before a client could notice anything.
+To choose the events, it runs simulations that imitate the real cluster, with slow starts and TCP. It keeps the events
+that reproduce the failure most often. Like real runs, these simulations are checked only by their history and the
+nodes' event logs.
+
+A scenario that was already shrunk may end as soon as the simulator sees a violation inside a node, before any client
+could notice. To avoid that, export the scenario, shrink the result, and export it again. The final scenario then relies
+on nothing that only the simulator can do or see.
 """
 
 from __future__ import annotations
@@ -44,7 +45,8 @@ MEASUREMENT_SALTS = range(1, 21)
 NODE_START_NS = {"local": 600 * MILLISECOND, "docker": 2_700 * MILLISECOND}
 # An exported run lasts this much longer than the simulated one, because real nodes are slower.
 EXTRA_RUN_SECONDS = {"local": 2.0, "docker": 5.0}
-# With more faults than this, trying every trigger would take too long, so each fault gets its most likely trigger.
+# The export tries several start and end events for each fault, to see which reproduce the failure best. With more
+# faults than this, that would take too long, so it just uses its first guess for each fault.
 MAX_FAULTS_TO_OPTIMIZE = 8
 
 
@@ -52,10 +54,10 @@ class ExportResult(msgspec.Struct, frozen=True):
     """Holds a scenario for a real cluster, and how often it fails in simulations that resemble that cluster.
 
     Attributes:
-        fault_timings: One message for each fault that has a new trigger or keeps a fixed time.
+        fault_timings: Messages that say when the exported faults start and end.
         changed: Messages about faults that the real cluster runs differently.
         left_out: Messages about faults that the real cluster cannot run.
-        is_reproduced: True if the scenario fails with its salt. If it is False, no salt reproduced the failure.
+        is_reproduced: True if at least one simulation of the exported scenario reproduced the failure.
     """
 
     scenario: Scenario
@@ -100,11 +102,12 @@ def export_scenario(scenario: Scenario, cluster: str, progress: ProgressReporter
 
 
 def make_simulation_resemble_real_cluster(scenario: Scenario, cluster: str, faults: tuple[Fault, ...]) -> Scenario:
-    """Returns a copy of the scenario that is simulated under conditions like those of a real cluster.
+    """Returns a copy of the scenario that makes the simulator behave like a real cluster.
 
-    The network is fast and keeps messages in order, and nodes are slow to start. Only the history and the nodes' event
-    logs are checked, because the harness cannot look into a real node's memory. The nodes keep their Raft settings.
-    `faults` must already be translated with `translate_faults`.
+    The network is fast and keeps messages in order, and nodes are slow to start. The nodes keep their Raft settings.
+    Only the history and the nodes' event logs are checked, because the harness cannot look into a real node's memory.
+
+    `faults` must contain only faults that real nodes support, as returned by `translate_faults`.
     """
     host = HostConditions(start=NODE_START_NS[cluster])
     conditions = Conditions(scenario.conditions.limits, NetworkConditions(), DiskConditions(), host)
@@ -115,7 +118,10 @@ def make_simulation_resemble_real_cluster(scenario: Scenario, cluster: str, faul
 def _choose_best_triggers(
     scenario: Scenario, variants_per_fault: list[list[Fault]], failure: Failure, progress: ProgressReporter
 ) -> tuple[Scenario, FailureRate]:
-    """Chooses for each fault the trigger with which the scenario fails most often, by trying one change at a time."""
+    """Picks the start and end of each fault so that the failure is reproduced as often as possible.
+
+    The search is greedy: it changes one fault at a time, and keeps the change if more simulations fail.
+    """
     best = replace_scenario_fields(scenario, faults=tuple(variants[0] for variants in variants_per_fault))
     best_rate = measure_failure_rate(best, failure)
     if len(variants_per_fault) > MAX_FAULTS_TO_OPTIMIZE:

@@ -1,8 +1,8 @@
 """Summarizes a failing simulated run in at most twelve lines: operations, faults, node events and the violation.
 
-The lines come from the nodes' protocol events, the history and the phases of the faults, in chronological order. Each
-kind of event has a weight, which increases if the event mentions a node, term or index of the violation. The lightest
-events are dropped until the rest fits, and consecutive events of the same kind are merged into one line.
+The events are listed in chronological order, and consecutive events of the same kind share one line. If there are too
+many lines, the least important events are dropped. An event's importance depends on its kind, and is higher if the
+event mentions a node, term or index of the violation.
 """
 
 from __future__ import annotations
@@ -154,7 +154,10 @@ def _format_event_lines(events: Sequence[SummaryEvent]) -> list[str]:
 
 
 def _merge_events_into_line(events: list[SummaryEvent]) -> str:
-    """Merges events of one kind. Subjects that did the same share a phrase, and semicolons separate the phrases."""
+    """Combines events of one kind into one line, such as "n1 and n2 vote for n1 in term 3".
+
+    Events that cannot share a phrase are separated by semicolons.
+    """
     if events[0].kind == "committed":
         # A node's last commit implies all of its earlier commits.
         events = list({event.subject: event for event in events}.values())
@@ -312,7 +315,10 @@ def _format_value(value: Any) -> str:
 
 
 def _summarize_fault_steps(faults: Sequence[Fault], steps: Sequence[FaultProgress]) -> Iterator[SummaryEvent]:
-    """Yields a summary event for the start and for the end of each fault. `subject` holds its whole text."""
+    """Yields a summary event for the start and for the end of each fault.
+
+    The whole sentence goes into the event's `subject` field, and `verb` and `details` stay empty.
+    """
     faults_by_id = {fault.id: fault for fault in faults}
     resolved_by_id: dict[str, dict[str, Any]] = {}
     for step in steps:

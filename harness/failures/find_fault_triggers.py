@@ -1,13 +1,14 @@
-"""Finds events that can trigger a fault in place of its fixed times, so that the fault hits the same protocol state.
+"""Replaces a fault's fixed times with triggers, such as "3 ms after the 2nd leader is elected".
 
-A trigger must mean the same on every kind of cluster. That holds for rare node events ("the 2nd leader is elected"),
-and for client operations, which are part of the scenario ("the 7th operation is invoked"). It does not hold for counts
-of appended or committed entries, which depend on batching and on when clients open their sessions. In measurements on
-local clusters, "the 10th commit" never occurred, but "the 2nd leader" did in every run. So a fault that waits for such
-a count gets a new trigger.
+A trigger lets the fault hit the same protocol state on a faster or slower cluster. It waits for the last suitable event
+in the 50 ms before the fault's original time. Two kinds of event are suitable:
 
-The new trigger is the last usable event in the 50 ms before the fault. A node's event is usable only if the fault
-targets that node, so that the event is in the fault's causal past.
+- A rare event, such as an election, on a node that the fault targets.
+- A client operation, as in "the 7th operation is invoked".
+
+Appends and commits are not suitable, because their number depends on batching and on when clients open their sessions.
+In measurements on local clusters, "the 10th commit" never occurred, but "the 2nd leader" did in every run. So a fault
+that waits for an append or a commit gets a new trigger too.
 """
 
 from __future__ import annotations
@@ -48,10 +49,12 @@ class _NodeEventTriggers(NamedTuple):
 
 
 def generate_trigger_variants(fault: Fault, simulation: TracedSimulation) -> Iterator[Fault]:
-    """Yields variants of the fault that start and end on different events, such as an election.
+    """Yields copies of the fault that start and end on different events, such as an election.
 
-    The most promising variant comes first, and a fixed time comes last. An existing trigger is kept if it works on
-    every kind of cluster. A fault that never started in the simulation is yielded unchanged.
+    The copy that is most likely to reproduce the failure comes first. Copies that start at a fixed time come last.
+
+    If the fault already waits for an event that also works on real nodes, every copy keeps that event. A fault that
+    never started in the simulation is yielded unchanged.
     """
     observed = _observe_fault(fault, simulation)
     if observed is None:
@@ -85,8 +88,8 @@ def _generate_starts_with_targets(
     targets = _replace_actor_target(fault, observed, simulation)
     if triggers := _find_node_event_triggers(observed.start_ns, observed.nodes, simulation):
         if targets and set(targets) <= {triggers.on_that_node.node, "leader"}:
-            # The fault hit the node on which the event happened. In another run, that may be a different node. So aim
-            # the fault at "actor", which stands for the node whose event fires the trigger.
+            # The fault hit the node on which the event happened. In another run, the event may happen on a different
+            # node. So use the target "actor", which always means the node that had the event.
             yield triggers.on_any_node, ("actor",)
         yield triggers.on_that_node, targets
     for trigger in _generate_operation_triggers(observed.start_ns, simulation):
@@ -125,11 +128,12 @@ def _replace_actor_target(fault: Fault, observed: _ObservedFault, simulation: Tr
 def _find_node_event_triggers(
     time_ns: int, nodes: Sequence[str], simulation: TracedSimulation
 ) -> _NodeEventTriggers | None:
-    """Finds the last event on these nodes shortly before `time_ns`, and returns triggers that wait for it, or None.
+    """Expresses `time_ns` as a delay after an event on one of `nodes`, such as "3 ms after the 2nd election".
 
-    Only events that mean the same on simulated and real clusters are considered.
+    Uses the latest event in `PORTABLE_NODE_EVENTS`. Returns None if there was no such event shortly before `time_ns`.
     """
-    # Skip the first election. It happens before the run starts at time 0, and triggers count only later events.
+    # Leave out the first election. It happens before the run starts, so it is not counted when a fault waits for "the
+    # n-th election".
     events = [event for event in simulation.events if 0 < event["t"] <= time_ns]
     usable_indexes = [
         index
@@ -150,7 +154,10 @@ def _find_node_event_triggers(
 
 
 def _generate_operation_triggers(time_ns: int, simulation: TracedSimulation) -> Iterator[Trigger]:
-    """Yields triggers that wait for the last client invocation or the last success shortly before `time_ns`."""
+    """Expresses `time_ns` as a delay after a client operation, such as "2 ms after the 7th invocation".
+
+    Yields one trigger for the latest invocation, and one for the latest success. Each must be shortly before `time_ns`.
+    """
     for history_type, trigger_kind in TRIGGER_KIND_BY_HISTORY_TYPE.items():
         times_ns = [event["t"] for event in simulation.run.history if event["type"] == history_type]
         nth = bisect_right(times_ns, time_ns)

@@ -16,7 +16,10 @@ POSSIBLE_PATH_PATTERN = re.compile(r"[^\s:,]*[./][^\s:,]*")
 
 
 def rebase_file_paths(text: str, old_base: Path, new_base: Path) -> str:
-    """Rewrites the paths of existing files in the name of an adapter or workload, to be relative to `new_base`."""
+    """Makes the file paths in `text` relative to `new_base` instead of `old_base`.
+
+    `text` names an adapter or a workload, such as "store.py:Class". Only paths of existing files are changed.
+    """
     if old_base.resolve() == new_base.resolve():
         return text
 

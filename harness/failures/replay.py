@@ -1,8 +1,10 @@
-"""Replays a run or a scenario file: exactly in the simulator, or repeatedly and approximately on a real cluster.
+"""Replays an earlier run or a scenario file, with the same faults, operations and Raft settings.
 
-A replay uses the run's resolved data: the faults with their triggers, the operations, and the nodes' limits. In the
-simulator it must end in the same failure, and with the same build, simulator and Python it must have the same trace.
-On a real cluster, the failure's counterpart counts as the same failure; see `sim_to_real.py`.
+A replay in the simulator is exact, and must end in the same failure. If the build, the simulator and Python are
+unchanged, it must also produce the same trace.
+
+A replay on a real cluster is only approximate, so it is repeated several times. The same bug may cause a different
+symptom there. `sim_to_real.py` decides which symptoms count as the same failure.
 """
 
 from __future__ import annotations
@@ -59,9 +61,9 @@ class SimulatedReplay(msgspec.Struct, frozen=True):
     """Holds the result of an exact replay in the simulator.
 
     Attributes:
-        same_failure: This is None if the original run is not known to have failed.
-        same_trace: This is None if the original trace is unknown, or came from another build.
-        differences: The reasons why the trace may legitimately differ from the original trace.
+        same_failure: Whether the replay failed like the original run. None if no original failure is known.
+        same_trace: Whether both runs have the same trace. None if the original trace is unknown or from another build.
+        differences: Harmless reasons why the traces may differ, such as another Python version.
     """
 
     outcome: Outcome
@@ -85,11 +87,11 @@ class ReplayStatistics(msgspec.Struct, frozen=True):
         same: The number of runs with the expected failure.
         another: The number of runs with a different failure.
         passed: The number of runs without a failure, including inconclusive runs.
-        could_not_run: The number of runs that ended with an infrastructure error, and so say nothing about the store.
-        rate: The share of `same` in `times`, with its confidence interval.
+        could_not_run: The number of runs that ended with an infrastructure error.
+        rate: `same` divided by `times`, with a confidence interval.
         failures: The number of runs for each failure that occurred.
-        changed: Messages about faults that the cluster has run differently than the simulator.
-        left_out: Messages about faults that the cluster could not run.
+        changed: Messages about simulated faults that had to be changed to run on real nodes.
+        left_out: Messages about simulated faults that real nodes cannot run.
     """
 
     cluster: str
@@ -174,9 +176,9 @@ def replay_on_real_cluster(
     *,
     with_reports: bool = True,
 ) -> ReplayStatistics:
-    """Runs the scenario repeatedly on processes or containers, after printing the faults that they cannot run.
+    """Runs the scenario `times` times on real processes or containers.
 
-    Ctrl-C ends the current run and skips the remaining runs.
+    First prints which faults must be changed or left out on real nodes. Ctrl-C ends the current run and skips the rest.
     """
     scenario = _configure_replay(source.scenario, cluster, results_folder, build)
     schedule = translate_faults(scenario.faults, scenario.plan.nodes)
@@ -204,7 +206,7 @@ def replay_on_real_cluster(
 
 
 def _configure_replay(scenario: Scenario, cluster: str, results_folder: Path, build: str) -> Scenario:
-    """Returns the scenario for the given cluster and build, with its runs stored in the folder for replays."""
+    """Returns a copy of the scenario that uses the given cluster and build, and saves its runs in `replays/`."""
     return replace_scenario_fields(
         scenario,
         cluster=cluster,
@@ -244,7 +246,7 @@ def _collect_failures(result: RunResult) -> list[Failure]:
     """Returns the failures of a run, for comparison with the expected failure.
 
     An error that made a node exit is listed twice: as an exit, and as a logged error. The same bug can show up in
-    either way, so both must match.
+    either form, so the list must match whichever form is expected.
     """
     error_signatures = filter(None, map(node_error_signature, result.findings))
     return [*extract_failures(result.findings), *(Failure(Check.LOG, signature) for signature in error_signatures)]
@@ -288,10 +290,13 @@ def assert_scenario_passes(
     *,
     skip_adapter_check: bool = False,
 ) -> None:
-    """Runs a scenario file repeatedly for the pytest fixture `replay`, and keeps the runs in `folder`.
+    """Runs a scenario file `times` times, and stores the runs in `folder`. The pytest fixture `replay` calls this.
 
-    Raises `AssertionError` at the first violation, or if the runs take longer than `seconds` in total. It also raises
-    that error if no run has tested anything, because no operation succeeded or no fault took effect.
+    Raises `AssertionError` if:
+
+    - a run finds a violation,
+    - the runs do not fit into `seconds`, or
+    - no run tested anything, because in each of them no operation succeeded or no fault took effect.
     """
     __tracebackhide__ = True  # pytest omits this frame, so that a failure points to the user's test.
     original = load_replay_source(folder, str(file)).scenario

@@ -12,7 +12,7 @@ MAX_TIMELINE_LINES = 40
 
 
 def format_run_timeline(run_folder: Path) -> list[str]:
-    """Returns one line for each fault phase, election, restart and exit of a run. Only the last lines are kept."""
+    """Returns a line for each of the last `MAX_TIMELINE_LINES` events of a run, such as faults and elections."""
     entries: list[tuple[int, str]] = []
     for step in read_json_lines(run_folder / "faults.jsonl"):
         if step["phase"] in {FaultPhase.INSTALLED, FaultPhase.HEALED, FaultPhase.NOT_REACHED}:

@@ -90,7 +90,10 @@ def _read_entries(file: Path, path: str) -> list[Fault | NamedFaultEntry]:
 
 
 def _may_depend_on_roles(entry: Fault | NamedFaultEntry) -> bool:
-    """Returns whether an entry can be understood only with the roles of the adapter, which are slow to load."""
+    """Returns whether a schedule entry may refer to a role (a named group of nodes, such as `cache`).
+
+    Roles come from the adapter, which is slow to load. So the caller loads it only if some entry needs it.
+    """
     if isinstance(entry, NamedFaultEntry) or ROLE_PARAMETER in entry.parameters:
         return True
     order = entry.parameters.get("order")

@@ -8,16 +8,15 @@ from splitbrain.harness.failures.scenario_metrics import FailureRate
 
 
 class AcceptanceRule:
-    """Decides step by step whether a reduced scenario still fails often enough when its random timing varies.
+    """Decides whether a reduced scenario still fails often enough when its random timing varies.
 
-    Each variation is selected by a timing seed, called a salt. The caller simulates the salts that `next_salts`
-    returns, and passes the results to `record_results`, until no salts are left.
+    The scenario is simulated with several random seeds, called salts. The caller asks `next_salts` which seeds to
+    simulate, and passes the results to `record_results`. It repeats this until `next_salts` returns nothing.
 
-    The scenario is accepted if it reaches every required rate. For example, the rates "7 of 12" and "20 of 36" require
-    7 failures among the first 12 salts, and 20 among the first 36.
+    The scenario must reach every rate in `required_rates`. For example, "7 of 12" and "20 of 36" require 7 failures
+    among the first 12 seeds, and 20 among the first 36.
 
-    `salt_order` may reorder the salts within the first 12, and within the remaining ones. The order does not change the
-    decision, but fewer simulations are needed if the salts that probably fail come first.
+    `salt_order` is the order in which to try the seeds. It must keep the first 12 seeds ahead of the rest.
     """
 
     def __init__(self, required_rates: Sequence[FailureRate], salt_order: Sequence[int] = ()) -> None:
@@ -43,7 +42,7 @@ class AcceptanceRule:
         return ()
 
     def record_results(self, results: Sequence[bool]) -> None:
-        """Records whether the scenario reproduced the failure, for each timing seed that `next_salts` has returned."""
+        """Records the results of the latest simulations: True for each one that reproduced the failure."""
         for has_failed in results:
             if has_failed and self.first_failing_salt is None:
                 self.first_failing_salt = self._salt_order[self.run_count]
@@ -54,7 +53,7 @@ class AcceptanceRule:
     def is_accepted(self) -> bool:
         """Returns whether the scenario has failed often enough. Call this only after `next_salts` returns nothing.
 
-        Only the largest requirement is checked. For example, with "7 of 12" and "20 of 36", simulation stops as soon as
-        7 of 12 is out of reach. So a scenario with 20 failures has met both.
+        Comparing with the highest required number of failures is enough. A scenario that misses a lower requirement is
+        not simulated any further, so it can never reach the highest one.
         """
         return self._failure_count >= max((rate.failed for rate in self._required_rates), default=0)

@@ -61,7 +61,7 @@ def sort_fault_types_by_frequency(scenario: Scenario) -> list[str]:
 
 
 def replace_scenario_fields(scenario: Scenario, **changes: Any) -> Scenario:
-    """Returns a copy with the given fields replaced. A name that is not a field of `Scenario` refers to its plan."""
+    """Returns a copy of the scenario with the given fields replaced. Fields of `scenario.plan` can be given too."""
     scenario_changes = {name: value for name, value in changes.items() if name in Scenario.__struct_fields__}
     plan_changes = {name: value for name, value in changes.items() if name not in scenario_changes}
     if plan_changes:
@@ -92,9 +92,10 @@ def prune_unused_scenario_data(scenario: Scenario) -> Scenario:
 
 
 def _renumber_workers(scenario: Scenario, node_index_by_worker: dict[int, int]) -> Scenario:
-    """Gives the clients (workers) the lowest numbers with which each one connects to its given node.
+    """Renumbers the clients (workers) with the lowest numbers that connect them to the nodes given for them.
 
-    A client's number selects its node: in a cluster of N nodes, client W connects to node W mod N.
+    In a cluster of N nodes, client W connects to node W mod N. For example, with 3 nodes, two clients of node 1 get the
+    numbers 1 and 4.
     """
     new_numbers: dict[int, int] = {}
     for worker, node_index in node_index_by_worker.items():
@@ -154,7 +155,10 @@ def generate_scenarios_with_merged_clients(scenario: Scenario) -> Iterator[Scena
 
 
 def generate_scenarios_with_fewer_nodes(scenario: Scenario) -> Iterator[Scenario]:
-    """Yields smaller clusters, smallest first. It tries all ways to remove one node, but only some to remove more."""
+    """Yields copies of the scenario with fewer nodes, smallest cluster first.
+
+    Every single node is tried for removal. For removing several nodes at once, only some combinations are tried.
+    """
     node_ids = scenario.plan.node_ids
     for size in range(1, len(node_ids)):
         subset_limit = len(node_ids) if size == len(node_ids) - 1 else MAX_NODE_SUBSETS_PER_SIZE
@@ -214,12 +218,7 @@ def _rename_trigger_node(time: FaultTime, new_names: dict[str, str]) -> FaultTim
 
 
 def propose_edits_to_reset_environment(scenario: Scenario) -> list[ScenarioEdit]:
-    """Returns edits that each reset one environment parameter, such as the network delay, to its default.
-
-    Per-node Raft settings are first reset for all nodes together, and then for one node at a time. The minimum and
-    maximum of the election timeout are reset together. A black-box scenario imitates a real cluster, where only the
-    Raft settings can be chosen, so its network, disks and hosts stay as they are.
-    """
+    """Returns functions that each reset one simulator setting, such as the network delay, to its default."""
     defaults, conditions = Conditions(), scenario.conditions
     edits: list[ScenarioEdit] = []
     for name in ("founders", "lost_disks", "own_limits", "by_turns"):
@@ -227,12 +226,14 @@ def propose_edits_to_reset_environment(scenario: Scenario) -> list[ScenarioEdit]
             edits.append(partial(_replace_conditions, **{name: getattr(defaults, name)}))
     edits += [partial(_use_shared_limits_for_node, index) for index in range(len(conditions.own_limits))]
     sections = ["limits"]
+    # A `black_box` scenario imitates a real cluster, so its network, disks and hosts must stay as they are.
     if not scenario.black_box:
         sections += ["network", "disk", "host"]
     for section in sections:
         default_values, values = getattr(defaults, section), getattr(conditions, section)
         changed = [name for name in values.__struct_fields__ if getattr(values, name) != getattr(default_values, name)]
         field_groups = [[name] for name in changed if not name.startswith("election_")]
+        # The minimum and the maximum of the election timeout are reset together.
         if election_fields := [name for name in changed if name.startswith("election_")]:
             field_groups.append(election_fields)
         for fields in field_groups:
@@ -247,7 +248,7 @@ def _replace_conditions(scenario: Scenario, **changes: Any) -> Scenario:
 
 def _use_shared_limits_for_node(node_index: int, scenario: Scenario) -> Scenario:
     node_limits = list(scenario.conditions.own_limits)
-    # The list is empty if an earlier edit has already given all nodes the same Raft settings.
+    # `node_limits` is empty if the shrinker has already removed all per-node Raft settings.
     if node_limits:
         node_limits[node_index] = scenario.conditions.limits
     return _replace_conditions(scenario, own_limits=tuple(node_limits))
@@ -263,7 +264,7 @@ def _replace_in_conditions_section(section: str, changes: dict[str, Any], scenar
 def propose_edits_to_simplify_faults(scenario: Scenario) -> list[ScenarioEdit]:
     """Returns edits that each simplify one aspect of one fault, such as its targets or an optional parameter."""
     fault_edits: list[FaultEdit] = [
-        # A fault that starts on an event may have a deadline for that event. `within=0` removes the deadline.
+        # A fault may wait for an event for only a limited time. `within=0` removes that time limit.
         partial(_replace_in_start_trigger, within=0),
         _sort_node_order,
         _replace_power_cut_with_kill,
@@ -275,7 +276,10 @@ def propose_edits_to_simplify_faults(scenario: Scenario) -> list[ScenarioEdit]:
 
 
 def propose_edits_to_shorten_faults(scenario: Scenario) -> list[list[ScenarioEdit]]:
-    """Returns rounds of edits that make faults start earlier or end sooner. Larger reductions come first."""
+    """Returns functions that each make one fault of the scenario start earlier or end sooner.
+
+    There is one list for each kind of change, such as "last at most 20 ms". More drastic changes come first.
+    """
     fault_edits: list[FaultEdit] = [
         *(partial(_trigger_on_earlier_event, reduce_count) for reduce_count in EVENT_COUNT_REDUCTIONS),
         partial(_replace_in_start_trigger, after=0),
@@ -285,7 +289,10 @@ def propose_edits_to_shorten_faults(scenario: Scenario) -> list[list[ScenarioEdi
 
 
 def _edits_for_each_fault(scenario: Scenario, fault_edits: Sequence[FaultEdit]) -> list[ScenarioEdit]:
-    """Returns a scenario edit for each pair of a fault and a fault edit, unless the edit leaves the fault unchanged."""
+    """Returns functions that each apply one of `fault_edits` to one fault of a scenario.
+
+    All combinations are included, except those that would leave the fault unchanged.
+    """
     return [
         partial(_apply_edit_to_fault, fault.id, fault_edit)
         for fault in scenario.faults
@@ -426,7 +433,7 @@ def propose_edits_to_reset_timeouts(scenario: Scenario) -> list[ScenarioEdit]:
 
 
 def select_faults_starting_at_fixed_time(scenario: Scenario) -> list[Fault]:
-    """Returns the faults that start at a fixed time, except those that start with the run."""
+    """Returns the faults that start at a fixed time later than 0."""
     return [fault for fault in scenario.faults if isinstance(fault.at, int) and fault.at > 0]
 
 

@@ -1,11 +1,11 @@
 """Shrinks a failure of real nodes to a short run with few faults and few clients that still fails often.
 
-A real run takes seconds and fails only with some probability, so only a few candidates can be tried. The failed run
-shows which ones are promising: the faults that were active at the time of the violation are the likely causes. So the
-first candidate has only the nearest fault and few clients. Once a candidate fails often, it is reduced further.
+A real run takes seconds and does not fail every time, so only a few smaller scenarios ("candidates") can be tried. The
+faults closest in time to the violation are its most likely causes. So the first candidate has only the closest fault,
+and few clients. Once a candidate fails often, it is reduced further.
 
-A sequential test (`is_frequent_failure`) decides on each candidate with as few runs as possible, and each run stops at
-its first violation.
+To save time, each run stops at its first violation. A candidate is run only until a statistical test
+(`is_frequent_failure`) can tell whether it fails often.
 """
 
 from __future__ import annotations
@@ -65,24 +65,25 @@ from splitbrain.workloads.scripted import planned_ops_from_events
 SMALL_CLIENT_COUNT = 6
 SMALL_NODE_COUNT = 3
 MAX_TOP_SUSPECTS = 3
-# A violation can span a long time, from a lost update to the read that notices the loss. This many of the faults
-# closest to its start are each tried alone.
+# A violation can span a long time, from a lost update to the read that notices the loss. The shrinker takes this many
+# faults from around the start of that span, and tries each one alone.
 MAX_EARLY_SUSPECTS = 2
 FAULT_REPETITIONS = 3
 LONG_RUN_SECONDS = 30.0
-# A shorter run is worth trying only if its duration is below this fraction of the best scenario's duration.
+# The shrinker tries to end a run early only if that cuts the run to less than this fraction of its length.
 MAX_SHORTENED_SHARE = 0.8
 # Starting and stopping the cluster and checking the history take about this long in each run.
 ESTIMATED_OVERHEAD_SECONDS = 6.0
-# When the failure being shrunk is a node that exits with an error, trial runs wait only this long for recovery.
+# A node that exits with an error often cannot start again. While shrinking such a failure, each run therefore waits
+# only this long for the cluster to recover.
 SHORT_RECOVERY_SECONDS = 6.0
 
 MEASUREMENT_RUNS = 8
 MEASUREMENT_BUDGET_SHARE = 0.3
 MIN_MEASURED_FAILURE_SHARE = 0.5
 MAX_REPRODUCTION_ATTEMPTS = 8
-# A trial run says nothing about the candidate if it ends in an infrastructure error, or stops early at an unrelated
-# violation. It is then repeated, up to this many attempts in total.
+# A run says nothing about a smaller scenario if it ends in an infrastructure error, or stops early at an unrelated
+# violation. The run is then repeated, up to this many attempts in total.
 MAX_ATTEMPTS_PER_RUN = 3
 MAX_FAULTS_IN_SUMMARY = 6
 # This folder name is short, because a Unix socket in a node's data folder may have a path of at most 107 characters.
@@ -172,8 +173,8 @@ def obtain_failed_run(source: ReplaySource, results_folder: Path, progress: Prog
 def _is_same_violation(expected: Finding, actual: Finding) -> bool:
     """Returns whether two findings probably come from the same bug.
 
-    They must break the same rule. If both name a cause (`part`), the expected cause must equal or explain the actual
-    one.
+    They must break the same rule. If both name a cause in their `part` field, the causes must be equal, or be related
+    in `EXPLAINED_ROLES`.
     """
     if error_signature := node_error_signature(expected):
         return node_error_signature(actual) == error_signature
@@ -190,7 +191,7 @@ class _FailingCandidate(NamedTuple):
 
 
 class _RealShrinker:
-    """Tries candidates on real nodes within a time budget, and keeps the best scenario so far."""
+    """Tries smaller scenarios on real nodes within a time budget, and keeps the smallest that still fails often."""
 
     def __init__(
         self,
@@ -215,14 +216,13 @@ class _RealShrinker:
         evidence = [span.phase_evidence(FaultPhase.INSTALLED) for span in run.faults]
         self._maintenance_actions = list(dict.fromkeys(name for item in evidence for name in item.get("actions", ())))
         self._accepted: list[_FailingCandidate] = []
-        # If no candidate is accepted, the result is the candidate with the highest estimated failure rate.
+        # This is the smaller scenario that has failed most often so far. It is the result if none fails often enough.
         self._fallback = _FailingCandidate(scenario, failed_run)
         self._fallback_rate = 0.0
         self._tried_digests: set[bytes] = set()
         self._overhead_seconds = ESTIMATED_OVERHEAD_SECONDS
-        # To save time, a trial run normally stops at its first violation. But only the reads at the end of a run can
-        # prove that data was lost (the anomalies with severity 0). To shrink such a violation, runs must go on to the
-        # end.
+        # To save time, a run normally stops at its first violation. The exception is lost data (severity 0), because
+        # only the reads at the very end of a run can prove such a loss.
         self._stops_at_violation = self._violation.check != Check.HISTORY or rules.severity(self._violation.rule) > 0
 
     def run_all_passes(self) -> None:
@@ -271,8 +271,8 @@ class _RealShrinker:
             small_load["workloads"] = (self._violation.subject,)
         yield build_short_scenario(self.best, suspects[:1], violation_ns, **small_load)
 
-        # The fault nearest to the failing read may be innocent: an update can be lost during one fault, and be missed
-        # only by a read during a later one. So also try the faults near the start of the violation.
+        # An update can be lost during one fault, while the read that notices the loss comes during a later fault. So
+        # also try the faults near the start of the violation.
         early_suspects = sorted(suspects, key=lambda fault: distance_to_fault_ns(fault, self._violation_start_ns))
         for fault in early_suspects[:MAX_EARLY_SUSPECTS]:
             yield build_short_scenario(self.best, [fault], violation_ns, **small_load)
@@ -283,22 +283,22 @@ class _RealShrinker:
         if suspects:
             yield self._candidate_with_repeated_fault(suspects[0], small_load)
 
-        # A fault long before the violation may have caused damage that showed only at the end of the run. So also try
-        # the less suspect scripted faults, each one alone.
+        # An early fault may have caused damage that showed only at the end of the run. So also try the multi-step
+        # faults that are further from the violation, each one alone.
         for fault in filter(is_scripted_fault, suspects[MAX_TOP_SUSPECTS:]):
             yield build_short_scenario(self.best, [fault], violation_ns, **small_load)
         yield build_short_scenario(self.best, suspects, violation_ns)
 
-        # Some failures need many operations rather than many faults, so try a long run. That costs little if it fails,
-        # because it stops at the violation.
+        # Some failures need many operations rather than many faults, so try a long run. If the failure does occur, the
+        # run stops there and costs little time.
         for plan_changes in (small_load, {}):
             candidate = build_short_scenario(self.best, suspects[:1], violation_ns, **plan_changes)
             yield replace_scenario_fields(candidate, seconds=max(LONG_RUN_SECONDS, candidate.plan.seconds))
 
     def _candidates_with_one_exclusive_fault(self, small_load: dict[str, Any]) -> Iterator[Scenario]:
-        """Yields scenarios that each contain just one of the suspect scripted faults.
+        """Yields scenarios that each contain a single multi-step fault from around the time of the violation.
 
-        A scripted fault has several steps that set up the state it needs. So it often causes the failure on its own.
+        A multi-step fault prepares the cluster by itself, so it often causes the failure without any other fault.
         """
         violation_ns = self._violation_end_ns
         scripted_faults = [fault for fault in self._suspects[:MAX_TOP_SUSPECTS] if is_scripted_fault(fault)]
@@ -306,7 +306,8 @@ class _RealShrinker:
             yield build_short_scenario(self.best, [fault], violation_ns, **small_load)
             yield build_short_scenario(self.best, [disable_torn_writes(fault)], violation_ns, **small_load)
         if scripted_faults:
-            # The fault may need files that appear only later, such as a snapshot, so also try it at its original time.
+            # The scenarios above start the fault early in the run. But it may need files that appear only later, such
+            # as a snapshot. So also try it at the same time as in the failed run.
             original_start_ns = scheduled_start_time_ns(scripted_faults[0])
             if original_start_ns > 2 * LOAD_BEFORE_FAULTS_NS:
                 yield build_short_scenario(
@@ -314,10 +315,10 @@ class _RealShrinker:
                 )
 
     def _candidates_with_file_damage(self) -> Iterator[Scenario]:
-        """Yields scenarios with one fault that damaged a file, first alone and then with the nearest other fault.
+        """Yields scenarios with one fault that damaged a file: first alone, then together with one other fault.
 
-        The damage outlasts its fault, and may show only much later. It keeps its time and the load stays as it was, so
-        that the file has grown as large.
+        A second fault is tried because the damage may show only much later. The faults are not moved earlier and the
+        load is not reduced, so that the file grows as large as in the failed run.
         """
         damage_faults = [fault for fault in self._suspects if fault.family == BIT_ROT.name]
         other_faults = [fault for fault in self._suspects if fault.family != BIT_ROT.name]
@@ -375,7 +376,7 @@ class _RealShrinker:
     def _candidates_ending_at_violation(self) -> Iterator[Scenario]:
         """Yields a copy of the scenario that is cut off at the time of its violation.
 
-        Yields nothing if the scenario has scripted faults. They wait for the store, so they cannot be cut short.
+        Yields nothing if the scenario has multi-step faults, because those always run until their last step is done.
         """
         if has_scripted_faults(self.best):
             return
@@ -406,7 +407,10 @@ class _RealShrinker:
     # --- Running candidates ---
 
     def _accept_first_candidate(self, candidates: Iterable[Scenario]) -> bool:
-        """Runs the new candidates until one fails often, and keeps it as the best. Returns whether there was one."""
+        """Tries the given smaller scenarios in turn, and makes the first one that fails often the new `best`.
+
+        Returns False if none fails often. Scenarios that were tried before are skipped.
+        """
         for candidate in candidates:
             digest = scenario_digest(candidate)
             if digest in self._tried_digests:
@@ -420,7 +424,7 @@ class _RealShrinker:
         return False
 
     def _fails_frequently(self, candidate: Scenario) -> bool:
-        """Runs the candidate until a statistical test can tell whether it fails often, and prints the result."""
+        """Runs a scenario until a statistical test can tell whether it fails often, and prints the result."""
         size = scenario_size(candidate)
         failed = tried = 0
         while (is_frequent := is_frequent_failure(failed, tried)) is None:
@@ -469,7 +473,8 @@ class _RealShrinker:
                 self._stops_at_violation = False
             elif result.outcome != Outcome.INFRASTRUCTURE:
                 return False
-        # A smaller candidate may be impossible for this store, for example because it has too few nodes.
+        # No attempt gave a result, so count the scenario as not failing. The store may be unable to run it at all, for
+        # example with so few nodes.
         return False
 
     def _run_within_budget(self, scenario: Scenario, status: str, budget_share: float) -> RunResult:

@@ -1,19 +1,15 @@
 """Minimizes a failing simulated scenario, so that it still fails in the same way and about as often.
 
-A scenario has a timing seed, called its salt, which selects its random delays, disk timings, clocks and timeouts. Plain
-delta debugging (Zeller and Hildebrandt, 2002) gives a result that fails with one salt and no other. So each smaller
-scenario, called a candidate, is simulated with many salts. It is accepted only if it fails at least as often as the
-original scenario, both with the first 12 salts and with the first 36.
+A scenario has a random seed, called its salt, that decides its delays, disk timings, clocks and timeouts. Plain delta
+debugging (Zeller and Hildebrandt, 2002) would give a result that fails with only one seed. So each smaller scenario,
+called a candidate, is simulated with many seeds. A candidate is kept only if it fails at least as often as the original
+scenario. It need not fail with the original seed, because that would rule out most candidates.
 
-Twelve salts alone are not enough. With them, a run that failed with a quarter of all salts was shrunk to 8 faults that
-fail with 6 %. With 36 salts it was shrunk to 4 faults that still fail with a quarter.
+Shrinking ends when nothing more can be removed. If the time runs out or the user interrupts, the result is the smallest
+scenario so far.
 
-A candidate may switch to another salt, because insisting on the original salt would rule out most candidates. The
-result is 1-minimal under this rule if no single removal is accepted any more. The delay of each message does not have
-to be recorded: a removal may shift the timing under one salt, but the other salts make up for that.
-
-Candidates are simulated on all cores, but accepted in a fixed order. So the result depends only on the scenario, unless
-the time budget runs out or the user interrupts. In those cases the result is the best scenario so far.
+Candidates are simulated on all cores, but accepted in a fixed order. So a complete shrink always gives the same result
+for the same scenario.
 """
 
 from __future__ import annotations
@@ -43,19 +39,20 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.text import format_count
 
-# A candidate (a smaller scenario) must fail about as often as the original when its random timing varies. It is first
-# simulated with 12 timing seeds, which rejects most bad candidates cheaply. It must then fail often enough with 36
-# seeds too, so that it is not accepted by luck.
+# A smaller scenario must fail as often as the original when its random timing varies. It is first simulated with 12
+# random seeds, which is a cheap filter, and then with 36, so that it does not pass by luck.
+#
+# For example, one scenario failed in 25 % of its runs. After shrinking with only 12 seeds, it failed in 6 %. After
+# shrinking with 36 seeds, it still failed in 25 %.
 SALT_COUNTS = (12, 36)
 ACCEPTANCE_SALTS = range(1, max(SALT_COUNTS) + 1)
-# These timing seeds are never used to choose candidates, so they give an unbiased estimate of the final failure rate.
+# These random seeds measure how often the final scenario fails. Shrinking never uses them, so the rate is unbiased.
 HELD_OUT_SALTS = range(1001, 1051)
 # The result of shrinking is reported as "fragile" if it reproduces the failure with less than this share of the timing
 # seeds.
 FRAGILE_BELOW_SHARE = 0.25
 
-# To keep all worker processes busy, the first simulations of upcoming candidates start before it is their turn. This
-# many candidates are started early for each worker.
+# To keep all worker processes busy, the shrinker simulates upcoming scenarios ahead of time: this many per worker.
 CANDIDATES_AHEAD_PER_WORKER = 4
 # Each task that is sent to a worker process simulates this many timing seeds. One simulation takes only tens of
 # milliseconds, which is too little to be worth a task of its own.
@@ -82,11 +79,11 @@ class ShrinkResult(msgspec.Struct):
     """Holds the smallest scenario that shrinking has found. The field names are the keys of `shrink --json`.
 
     Attributes:
-        minimal: True if the scenario fails too rarely once any single fault, operation, node or client is removed.
-        asked: The failure rates of the original scenario, which every candidate had to reach.
-        rate: The result's failure rate in runs that played no part in choosing the result.
-        candidates: The number of candidates that were tried.
-        runs: The number of runs that decided on the candidates.
+        minimal: True if no further fault, operation, node or client can be removed without making the failure rarer.
+        asked: How often the original scenario failed. Every smaller scenario had to fail at least as often.
+        rate: How often the result fails, measured in separate runs after shrinking.
+        candidates: The number of smaller scenarios that were tried.
+        runs: The number of runs that were spent on trying them.
     """
 
     scenario: Scenario
@@ -106,7 +103,10 @@ class ShrinkResult(msgspec.Struct):
 
 
 def reproduces_failure(scenario: Scenario, failure: Failure, salt: int | None = None) -> bool:
-    """Returns whether simulating the scenario gives exactly this failure. `salt` overrides its timing seed."""
+    """Simulates the scenario once, and returns whether it ends in exactly this failure.
+
+    If `salt` is given, it replaces the random seed that decides the scenario's timing.
+    """
     if salt is not None:
         scenario = replace_scenario_fields(scenario, salt=salt)
     try:
@@ -121,9 +121,10 @@ def check_reproduction_per_timing_seed(scenario: Scenario, failure: Failure, sal
 
 
 def _simulate_with_all_salts(scenario: Scenario, failure: Failure) -> list[bool] | None:
-    """Simulates the scenario once per timing seed in `ACCEPTANCE_SALTS`, and lists which runs reproduce the failure.
+    """Simulates the scenario with each random seed in `ACCEPTANCE_SALTS`, and returns True or False for each run.
 
-    Returns None at once if the scenario does not even fail with its own timing seed.
+    True means that the run reproduced the failure. The scenario's own seed is tried first. If that run does not
+    reproduce the failure, the result is None.
     """
     if not reproduces_failure(scenario, failure):
         return None
@@ -215,7 +216,10 @@ class _SimulationPool:
                 return future.result()
 
     def measure_failure_rate(self, scenario: Scenario, failure: Failure, salts: Sequence[int]) -> FailureRate:
-        """Counts the timing seeds with which the scenario reproduces the failure. Ignores the time budget."""
+        """Simulates the scenario once per random seed in `salts`, and counts the runs that reproduce the failure.
+
+        This measurement runs even if the time for shrinking is used up.
+        """
         futures = [self.submit(reproduces_failure, scenario, failure, salt) for salt in salts]
         return FailureRate(sum(future.result() for future in futures), len(futures))
 
@@ -224,8 +228,8 @@ class _PendingCandidate(NamedTuple):
     position: int
     scenario: Scenario
     digest: bytes
-    # The running simulation of the candidate with the timing seed that it already has. It is None if the same candidate
-    # was evaluated before, and needs no simulation.
+    # This future says whether the scenario fails with its current random seed. It is None if the same scenario was
+    # evaluated before, and so was not simulated again.
     own_salt_result: Future[bool] | None
 
 
@@ -240,7 +244,8 @@ class _SimulatedShrinker:
         self._failure = failure
         self._pool = pool
         self._must_keep_salt = True
-        # Caches each candidate's result: a timing seed with which it fails if it was accepted, or None if rejected.
+        # Caches the result for each smaller scenario that was tried. The value is None if the scenario failed too
+        # rarely, and otherwise a random seed that makes it fail.
         self._salt_by_candidate: dict[tuple[bool, bytes], int | None] = {}
         self._salt_order: Sequence[int] = ACCEPTANCE_SALTS
 
@@ -249,16 +254,15 @@ class _SimulatedShrinker:
     def run_all_passes(self) -> None:
         """Shrinks the scenario repeatedly, until no further reduction works.
 
-        Each scenario has a timing seed, which decides its random delays. In the first round, a smaller scenario must
-        still fail with the original seed, so a single simulation rejects most bad ones. Later rounds drop this
-        requirement, and ask only that it fails often enough across many seeds.
+        A smaller scenario must always fail often enough across many random seeds. In the first round, it must also fail
+        with the original seed. That round is fast, because one simulation is enough to reject most scenarios.
         """
         status = "measuring how often it fails with other delays and disks"
         results = self._simulate_salts(self.best, ACCEPTANCE_SALTS, status)
         self.required_rates = tuple(FailureRate(sum(results[:count]), count) for count in SALT_COUNTS)
-        # Try the seeds that made the original scenario fail first, because a good candidate then reaches its required
-        # failures sooner. But sort the first 12 seeds and the rest separately, because one required rate was measured
-        # on exactly those 12.
+        # Try first the seeds with which the original scenario failed. They probably fail again, so fewer simulations
+        # are needed. Seeds 1 to 12 must stay ahead of the rest, because the first failure rate is compared on exactly
+        # those seeds.
         self._salt_order = sorted(ACCEPTANCE_SALTS, key=lambda salt: (salt > SALT_COUNTS[0], not results[salt - 1]))
         self._accept_first_candidate([prune_unused_scenario_data(self.best)])
         self._run_removal_passes()
@@ -332,9 +336,9 @@ class _SimulatedShrinker:
             chunk_size = max(1, chunk_size // 2)
 
     def _apply_acceptable_edits(self, edits: Sequence[ScenarioEdit]) -> None:
-        """Applies as many of these simplifying edits as possible, as long as the scenario still fails often enough.
+        """Applies as many of the simplifying edits as possible, as long as the scenario still fails often enough.
 
-        It starts with a list of all edits to skip, and makes that list as short as possible by delta debugging.
+        It first tries all edits at once, and then smaller and smaller groups (delta debugging).
         """
 
         def apply_all_edits_except(scenario: Scenario, skipped_edits: list[ScenarioEdit]) -> Scenario:
@@ -346,12 +350,15 @@ class _SimulatedShrinker:
         self._minimize_items(edits, apply_all_edits_except)
 
     def _accept_candidates_repeatedly(self, generate_candidates: Callable[[Scenario], Iterable[Scenario]]) -> None:
-        """Accepts the first good candidate and generates new candidates from it, until all candidates are rejected."""
+        """Keeps replacing the best scenario with a smaller one, until no smaller one fails often enough."""
         while self._accept_first_candidate(generate_candidates(self.best)) is not None:
             pass
 
     def _accept_most_reliable_candidate(self, candidates: Iterable[Scenario]) -> None:
-        """Keeps the candidate that fails most often, provided that it fails often enough. The first one wins a tie."""
+        """Makes the scenario that fails most often the new `best`, provided that it fails often enough.
+
+        If several of the given scenarios fail equally often, the first one is chosen.
+        """
         scenarios = [scenario for scenario in map(prepare_shrink_candidate, candidates) if scenario is not None]
         self.candidate_count += len(scenarios)
         futures = [self._pool.submit(_simulate_with_all_salts, scenario, self._failure) for scenario in scenarios]
@@ -365,7 +372,7 @@ class _SimulatedShrinker:
         self.best = winner
 
     def _accept_first_candidate(self, candidates: Iterable[Scenario]) -> int | None:
-        """Makes the first acceptable candidate the best scenario, and returns its position, or else None."""
+        """Makes the first scenario that fails often enough the new `best`. Returns its index, or None if none does."""
         upcoming = self._submit_candidates_lazily(candidates)
         window: deque[_PendingCandidate] = deque()
         window_size = CANDIDATES_AHEAD_PER_WORKER * self._pool.process_count
@@ -388,9 +395,9 @@ class _SimulatedShrinker:
     # --- Evaluating candidates ---
 
     def _submit_candidates_lazily(self, candidates: Iterable[Scenario]) -> Iterator[_PendingCandidate]:
-        """Yields the candidates, and starts each one's first simulation at the moment it is yielded.
+        """Yields the smaller scenarios to try, and starts the first simulation of each one as it is yielded.
 
-        Skips candidates that are invalid or equal to the best scenario so far.
+        Skips scenarios that are invalid or equal to the best scenario so far.
         """
         best_digest = scenario_digest(self.best)
         for position, scenario in enumerate(map(prepare_shrink_candidate, candidates)):
@@ -404,7 +411,7 @@ class _SimulatedShrinker:
             yield _PendingCandidate(position, scenario, digest, future)
 
     def _evaluate_candidate(self, candidate: _PendingCandidate) -> int | None:
-        """Returns a timing seed with which the candidate fails, or None if the candidate does not fail often enough."""
+        """Returns a random seed that makes this smaller scenario fail, or None if the scenario fails too rarely."""
         cache_key = self._must_keep_salt, candidate.digest
         if candidate.own_salt_result is not None:
             self.run_count += 1
@@ -414,9 +421,9 @@ class _SimulatedShrinker:
         return self._salt_by_candidate[cache_key]
 
     def _apply_acceptance_rule(self, scenario: Scenario, *, fails_with_own_salt: bool) -> int | None:
-        """Simulates the scenario with more and more timing seeds, until it is clear whether it fails often enough.
+        """Simulates the scenario with different random seeds, until it is clear whether it fails often enough.
 
-        If it does, returns a seed with which it fails. Otherwise returns None.
+        Returns a seed that makes the scenario fail, or None if the scenario fails too rarely.
         """
         if self._must_keep_salt and not fails_with_own_salt:
             return None

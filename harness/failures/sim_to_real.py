@@ -1,11 +1,11 @@
 """Translates the faults and the failure of a simulated run into their counterparts on a real cluster.
 
-A simulated fault may run unchanged on processes and containers, be replaced by a similar fault, or be left out. Each
-fault type decides that in its `to_real_fault` function; see `harness/faults/`. Two examples:
+A simulated fault may run unchanged on real nodes, be replaced by a similar fault, or be left out. Each fault type
+decides that in its `to_real_fault` function; see `harness/faults/`. Two examples:
 
-- A partition that holds messages back becomes a partition that drops them. That has the same effect, because TCP
-  retransmits all unacknowledged data after the heal.
-- A kill in the middle of a Raft step becomes a plain kill, because the step's last effect cannot be chosen.
+- A partition that holds messages back becomes a partition that drops them. The effect is the same, because TCP
+  retransmits the dropped data when the partition ends.
+- A kill between two specific actions of a node becomes a plain kill, because a real kill cannot be timed so exactly.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ MAX_LISTED_FAULT_IDS = 3
 # Some invariants can be checked only in the simulator, which sees the nodes' memory and disks. This maps each of them
 # to the invariant that reveals the same bug in the event logs of real nodes.
 REAL_INVARIANT_BY_SIMULATED = {"match-is-true": "commit-on-quorum", "release-order": "promise-kept"}
-# A bug that breaks one of these invariants can give clients wrong responses. So an invalid history on a real cluster
-# counts as reproducing such a violation.
+# Breaking one of these invariants can give clients wrong responses. Suppose that a simulated run breaks one, and its
+# replay on real nodes has an invalid history. The replay then counts as showing the same bug.
 CLIENT_VISIBLE_INVARIANTS = frozenset(
     {
         *("election-safety", "one-vote-a-term", "up-to-date-vote", "vote-quorum"),
@@ -105,13 +105,9 @@ def _format_reasons_with_ids(ids_by_reason: dict[str, list[str]]) -> tuple[str, 
 
 
 def is_failure_reproduced(expected: Failure | None, actual_failures: Sequence[Failure]) -> bool:
-    """Returns whether a run shows the expected failure, or the symptom that the same bug has on a real cluster.
+    """Returns whether a run shows the expected failure, or a symptom of the same bug on a real cluster.
 
-    If no failure is expected, any failure matches. An expected invariant violation matches the same violation in the
-    nodes' events. If clients can notice that violation, it also matches an invalid history.
-
-    Invalid histories match each other whatever their workload, because chance decides which workload is affected. All
-    liveness failures match each other, because a real cluster shows them only as reads without a response.
+    If `expected` is None, any failure counts.
     """
     if expected is None:
         return bool(actual_failures)
@@ -121,16 +117,18 @@ def is_failure_reproduced(expected: Failure | None, actual_failures: Sequence[Fa
             return True
         invariants = {expected.kind, REAL_INVARIANT_BY_SIMULATED.get(expected.kind, expected.kind)}
         return any(failure.check == Check.INVARIANT and failure.kind in invariants for failure in actual_failures)
+    # Any invalid history counts as the same failure, because chance decides which workload is affected. So does any
+    # liveness failure, because on a real cluster they all look like reads without a response.
     if expected.check in {Check.HISTORY, Check.LIVENESS}:
         return expected.check in actual_checks
     return expected in actual_failures
 
 
 def node_error_signature(finding: Finding) -> str | None:
-    """Returns the signature of a node's error, if the finding is a logged error or an exit. Otherwise returns None.
+    """Returns the text that identifies a node's error, or None if the finding is neither a logged error nor an exit.
 
-    This lets both kinds of finding match. The same panic may end a node in one run, but only appear in its log in the
-    next run, because a fault kills the node first.
+    Comparing this text shows whether a logged error and an exit come from the same bug. For example, a panic may end a
+    node in one run. In the next run it may only appear in the log, because a fault kills the node first.
     """
     if finding.outcome != Outcome.VIOLATION:
         return None

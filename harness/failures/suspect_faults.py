@@ -52,9 +52,9 @@ def violation_interval_ns(run: RunFiles) -> tuple[int, int]:
 
 
 def rank_suspect_faults(scenario: Scenario, run: RunFiles) -> list[Fault]:
-    """Returns the faults that started before the violation ended, nearest first, with the times they had in the run.
+    """Returns the faults that may have caused the violation, sorted by how close in time they were to it.
 
-    In a store with roles, a backend that went down between the conflicting operations comes before all other faults.
+    Faults that started after the violation are left out. Each returned fault has its actual times from the run.
     """
     spans = {span.id: span for span in run.faults}
     violation_start_ns, violation_end_ns = violation_interval_ns(run)
@@ -65,18 +65,18 @@ def rank_suspect_faults(scenario: Scenario, run: RunFiles) -> list[Fault]:
             continue
         end_ns = scenario.plan.faults_end_ns if span.end_ns is None else span.end_ns
         if is_scripted_fault(fault):
-            # A scripted fault waits for the cluster between its steps, so it may have dragged on only because the
-            # cluster was already broken. Let it end at the violation instead. This cannot cut it short in a trial run,
-            # because a run always continues until its scripted faults have finished.
+            # A multi-step fault waits for the cluster between its steps, so a broken cluster makes it last very long.
+            # Count it as ending at the violation, to keep later runs short. No step is lost by this, because a run
+            # always lets a multi-step fault finish.
             end_ns = min(end_ns, max(violation_end_ns, span.start_ns + 1))
         targets = fault.targets
         if any(target == "actor" or target.startswith("$") for target in targets):
-            # The target "actor" means the node whose event triggered the fault, and "$ID" means the targets of the
-            # fault with that id. Shrinking may remove that trigger or fault, so use the names of the nodes that were
-            # hit instead.
+            # The targets "actor" and "$ID" refer to an earlier event or fault, which shrinking may remove. So replace
+            # them with the names of the nodes that the fault actually hit.
             targets = tuple(span.nodes)
         suspects.append(replace(fault, at=span.start_ns, until=end_ns, targets=targets))
 
+    # If a fault took a backend node down between the conflicting operations, that fault is ranked first.
     outage = find_backend_outage(run, violation_start_ns, violation_end_ns)
 
     def nearest_then_latest_first(fault: Fault) -> tuple[int, int]:
@@ -100,10 +100,10 @@ def build_short_scenario(
     first_fault_ns: int = LOAD_BEFORE_FAULTS_NS,
     **plan_changes: Any,
 ) -> Scenario:
-    """Returns a short scenario that contains only these faults. The first one starts at `first_fault_ns`.
+    """Returns a short copy of the scenario that contains only `faults`, with the first one at `first_fault_ns`.
 
-    The faults keep their spacing, but long idle gaps around scripted faults are shortened. The run lasts long enough to
-    repeat the violation, which originally happened at `violation_ns`.
+    The pauses between the faults stay the same, except that long pauses next to a multi-step fault are shortened.
+    `violation_ns` is the time of the violation in the original run. The copy runs long enough to reach that violation.
     """
     original_start_ns = min(map(scheduled_start_time_ns, faults), default=LOAD_BEFORE_FAULTS_NS)
     original_end_ns = max(map(scheduled_end_time_ns, faults), default=LOAD_BEFORE_FAULTS_NS)
@@ -113,8 +113,8 @@ def build_short_scenario(
     faults_end_ns = moved_end_ns + extra_run_time_for_slow_faults_ns(moved_faults)
 
     load_end_ns = faults_end_ns
-    # The violation may have come some time after the last fault, so keep the clients running until the same point in
-    # the new run. That is not needed if the final reads found the violation, because every run ends with those reads.
+    # If the violation came some time after the last fault, keep the clients running for that time in the short scenario
+    # too. This is not needed if the final reads found the violation, because every run ends with them.
     if violation_ns < scenario.plan.end_ns:
         expected_violation_ns = violation_ns - (original_end_ns - moved_end_ns)
         latest_violation_ns = faults_end_ns + round(MAX_VIOLATION_DELAY_NS * max(1.0, scenario.plan.time_scale))
@@ -134,9 +134,9 @@ def build_short_scenario(
 
 
 def _name_fault_in_plan(fault: Fault, plan: Plan) -> str:
-    """Returns a name for `Plan.faults`: the fault's type, or a name such as `kill:db:one` in a store with roles.
+    """Returns the fault's name as in `--faults`, such as `kill`, or `kill:db:one` if the store has roles.
 
-    A run that has tested too little is extended with further faults of these names, which must hit the same role.
+    The name includes the role (`db`) because extra faults may be generated from it, and must hit the same role.
     """
     variant = str(fault.parameters.get(VARIANT_PARAMETER, ""))
     return f"{fault.family}:{variant}" if plan.roles and ":" in variant else fault.family

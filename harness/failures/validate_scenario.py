@@ -1,7 +1,9 @@
-"""Validates a scenario that a user has written or edited, and checks whether Raft has to survive its faults.
+"""Validates a scenario that a user has written or edited.
 
-A file can have the right structure and still ask for zero nodes, an unknown fault, or an event that never occurs.
-`replay`, `shrink` and `export` then name the wrong value and say what is expected in its place.
+A well-formed file can still ask for zero nodes, an unknown fault, or an event that never occurs. In that case `replay`,
+`shrink` and `export` print which value is invalid, and what is expected instead.
+
+This module also detects faults that would break even a correct Raft implementation.
 """
 
 from __future__ import annotations
@@ -210,7 +212,7 @@ def _find_condition_problems(scenario: Scenario) -> Iterator[ScenarioProblem]:
 
 
 def _find_condition_section_problems(path: str, section: Any) -> Iterator[ScenarioProblem]:
-    """Checks the numeric fields in one section of the environment parameters, such as the network or the disk."""
+    """Checks that all numbers in one group of simulator settings, such as the network settings, are in range."""
     for name in section.__struct_fields__:
         value = getattr(section, name)
         if not isinstance(value, bool):
