@@ -1,7 +1,9 @@
-"""Schedules faults that are aimed at roles or nodes. `aims.py` says which variants there are. This module is pure.
+"""Schedules faults that are limited to one node or one role (a named group of nodes), such as `kill:cache`.
 
-An aimed fault is an ordinary `Fault`. Its parameter `role` says within which nodes a target such as `leader` is
-resolved, and its parameter `order` lists the nodes that take part in it.
+`aims.py` lists which of these faults are possible. This module has no side effects.
+
+The result is an ordinary `Fault` with two parameters. `role` names the role, so that the target `leader` means that
+role's leader. `order` lists the nodes that take part in the fault.
 """
 
 from __future__ import annotations
@@ -30,14 +32,18 @@ from splitbrain.harness.topology import Topology
 
 
 class AimedPolicy(SchedulePolicy, frozen=True, kw_only=True):
-    """A schedule policy whose variants have an aim, such as `cache:one`."""
+    """Holds the rules for scheduling faults that are limited to one role or node, such as `kill:cache:one`."""
 
     topology: Topology
-    # The variants are grouped by their aims, so that each aim gets its turn however many variants it has.
+    # There is one group of faults for each targeted role or node, such as ("cache:one", "cache:all"). Each round draws
+    # one fault from every group, so all groups are hit equally often.
     variants_by_aim: tuple[tuple[str, ...], ...] = ()
 
     def draw_round(self, rng: Random, *, is_first_round: bool) -> list[str]:
-        """Returns one variant for each aim, in random order. The first round prefers variants that hit a leader."""
+        """Picks one fault, such as `cache:one`, for each targeted role or node, and returns them in random order.
+
+        With `is_first_round`, a fault that hits the leader is preferred.
+        """
         variants = [
             group[0] if is_first_round and "leader" in group[0].partition(":")[2] else rng.choice(group)
             for group in self.variants_by_aim
@@ -69,7 +75,10 @@ def _aim_between_sides(fault: Fault, sides: Sequence[str], topology: Topology) -
 
 
 def _aim_at_nodes(fault: Fault, aim: str, topology: Topology) -> Fault:
-    """Confines a fault to a role or a node. Targets that do not depend on who leads are replaced with node names."""
+    """Returns a copy of the fault that hits only the role or node that `aim` names.
+
+    Targets such as `one` are replaced with node names now. `leader` and `followers` stay, since the leader may change.
+    """
     role = find_role_of_aim(aim, topology)
     nodes = _select_nodes_in_order(fault, list_nodes_of_aim(aim, topology))
     is_isolation = fault.family == PARTITION.name and fault.kind in TARGET_BY_ISOLATION_KIND
@@ -85,7 +94,8 @@ def _aim_at_nodes(fault: Fault, aim: str, topology: Topology) -> Fault:
         parameters[ROLE_PARAMETER] = role.name
     affects_all_links = is_isolation or (fault.family != PARTITION.name and FAULT_TYPES[fault.family].select_edges)
     if fault.family == CRASH.name:
-        # A crash chooses its node among all that take part, and may take the others down to prepare it.
+        # A crash fault may kill any node in `order`, either as its target or during its setup. So list only the nodes
+        # that the fault is meant for.
         parameters["order"] = nodes
         if role.limits_outages:
             parameters |= MINORITY_PARAMETERS
@@ -99,7 +109,11 @@ def _select_nodes_in_order(fault: Fault, nodes: Sequence[str]) -> tuple[str, ...
 
 
 def make_aimed_policy(fault_type: str, topology: Topology, groups: Sequence[Sequence[str]] = ()) -> AimedPolicy:
-    """Returns a policy that builds any aimed variant of a fault type, and that schedules those in `groups`."""
+    """Returns the rules for scheduling faults of this type that are limited to a role or a node.
+
+    `groups` lists the faults to schedule, with one list for each role or node, such as `[["app:one", "app:all"]]`. The
+    result can also build faults that are not in `groups`.
+    """
     variants = tuple(variant for group in groups for variant in group)
     leader_variants = [variant for variant in variants if "leader" in variant.rpartition(":")[2]]
     fields = msgspec.structs.asdict(get_scheduling_rules(fault_type, ())) | {
@@ -112,7 +126,10 @@ def make_aimed_policy(fault_type: str, topology: Topology, groups: Sequence[Sequ
 
 
 def choose_schedule_policy(fault_type: str, fault_names: Sequence[str], topology: Topology) -> SchedulePolicy:
-    """Returns the policy for the names in `--faults` that have this type. Raises `UsageError` for an impossible one."""
+    """Returns the rules for scheduling one fault type, according to what the user has requested in `--faults`.
+
+    Raises `UsageError` if a requested fault is not possible in this cluster.
+    """
     names = [name for name in fault_names if parse_fault_type_from_name(name) == fault_type] or [fault_type]
     aimed_names = [name for name in names if topology.has_named_roles or is_aimed(name, topology)]
     if not aimed_names:

@@ -1,9 +1,9 @@
-"""Parses aimed faults such as `kill:cache`, and lists the variants of a fault type that suit a role or a node.
+"""Parses fault names that target a role or a node, such as `kill:cache`, and lists the faults that they stand for.
 
-A name in `--faults` has the form TYPE[:AIM][:KIND]. The aim is a role, a node, or for a partition two of those with a
-slash between them. An aimed variant is the part after the type with nothing left out, such as `app:one`.
+A name in `--faults` has the form TYPE[:AIM][:KIND], as in `kill:app:one`. The AIM says where the fault hits. It is a
+node, or a role (a named group of nodes). A partition may name two sides, as in `partition:app/cache`.
 
-This module is pure.
+The code calls the part AIM:KIND, such as `app:one`, an "aimed variant". This module has no side effects.
 """
 
 from __future__ import annotations
@@ -33,15 +33,17 @@ from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.text import format_count
 
 SIDE_SEPARATOR = "/"
-# A partition between two roles cuts all of their nodes off from each other, or only one node of each.
+# A partition between two groups of nodes has two forms. `all` cuts every link between the groups. `one` cuts only the
+# link between one node of each group.
 KINDS_BETWEEN_SIDES = ("all", "one")
-# These partitions cut nodes of a role off from the whole cluster. All other kinds cut only links within the role.
+# These partitions cut their target nodes off from the whole cluster. Any other partition of a role (a named group of
+# nodes) cuts only links within that role.
 TARGET_BY_ISOLATION_KIND = {"isolate-leader": "leader", "isolate-one": "one", "isolate-all": "all"}
 # These fault types have several targets, but take only one of them down at a time.
 ROLLING_TYPES = frozenset({RESTART.name, VERSION.name})
 DATA_LOSING_TYPES = NODE_KILLING_TYPES | {DISK.name}
 LEADER_WORDS = frozenset({"leader", "leaders", "follower", "followers"})
-# These kinds choose their nodes by who leads, although their names do not say so.
+# Which nodes these faults hit depends on the current leader, although their names do not contain "leader".
 KINDS_FOLLOWING_LEADER = frozenset({(RESTART.name, SUCCESSION), (MEMBERS.name, SHRINK)})
 
 
@@ -80,9 +82,10 @@ def list_nodes_of_aim(aim: str, topology: Topology) -> tuple[str, ...]:
 
 
 def expand_fault_name(name: str, topology: Topology) -> list[list[str]]:
-    """Returns the aimed variants that a name stands for, with one list for each role or other aim.
+    """Expands a name from `--faults` into specific faults, with one list for each targeted role or node.
 
-    Raises `UsageError` if the name is invalid, or if no such fault is possible in this cluster.
+    For example, `kill:cache` may give `[["cache:one", "cache:all"]]`. Raises `UsageError` if the name is invalid, or if
+    no such fault is possible in this cluster.
     """
     if "" in name.split(":"):
         raise UsageError(f"the fault {name!r} has an empty part; write TYPE, TYPE:KIND, TYPE:AIM or TYPE:AIM:KIND")
@@ -112,9 +115,10 @@ def expand_fault_name(name: str, topology: Topology) -> list[list[str]]:
 
 
 def spread_over_roles(fault_type: str, kinds: Sequence[str], topology: Topology) -> list[list[str]]:
-    """Returns, for each role, the aimed variants of those kinds that suit it.
+    """Returns one list for each role, with the faults among `kinds` that are possible there, such as `app:one`.
 
-    Nodes that lose their data in a kill are spared, unless all nodes do. The user can still aim at them.
+    Faults such as kills skip a role that does not store its data durably, unless no role does. The user can still
+    target that role by name.
     """
     roles = topology.roles
     if fault_type in DATA_LOSING_TYPES:
@@ -123,14 +127,20 @@ def spread_over_roles(fault_type: str, kinds: Sequence[str], topology: Topology)
 
 
 def list_partitions_between_roles(topology: Topology) -> list[str]:
-    """Returns a partition for each pair of roles. With only two roles, these would repeat the isolation of a node."""
+    """Returns a partition, such as `app/cache:one`, for each pair of roles.
+
+    Returns an empty list for fewer than three roles, because isolating a node already cuts it off from the other role.
+    """
     if len(topology.roles) < 3:
         return []
     return [f"{left.name}{SIDE_SEPARATOR}{right.name}:one" for left, right in combinations(topology.roles, 2)]
 
 
 def list_default_kinds(fault_type: str) -> list[str]:
-    """Returns the kinds of a fault type that are used if the user names none. The one for the leader comes first."""
+    """Returns the subtypes, such as `leader` and `all` for `kill`, that run if the user names only the fault type.
+
+    The subtype that hits the leader comes first.
+    """
     policy = FAULT_TYPES[fault_type].schedule_policy
     assert policy is not None
     kinds = sorted(default_variants_of(fault_type), key=lambda kind: kind != policy.leader_variant)
@@ -166,9 +176,10 @@ def _expand_partition_between_sides(name: FaultName, topology: Topology) -> list
 
 
 def _list_variants_for_aim(fault_type: str, kinds: Sequence[str], aim: str, topology: Topology) -> list[str]:
-    """Returns the aimed variants of the kinds that suit a role or node. Of kinds that mean the same, the first is kept.
+    """Returns "AIM:KIND", such as `app:one`, for each of `kinds` that is possible on the role or node `aim`.
 
-    For example, `one` and `all` are the same fault in a role with a single node. A kind that is listed twice stays so.
+    If two different kinds have the same effect, only the first is kept. For example, `one` and `all` are the same fault
+    in a role with a single node. A kind that appears twice in `kinds` also appears twice in the result.
     """
     kind_by_effect: dict[_Effect, str] = {}
     variants = []
@@ -181,7 +192,7 @@ def _list_variants_for_aim(fault_type: str, kinds: Sequence[str], aim: str, topo
 
 
 class _Effect(NamedTuple):
-    """What a variant does to a role, apart from its random parameters."""
+    """Summarizes what a fault does, so that two names for the same fault can be recognized as duplicates."""
 
     kind: str
     node_count: int
@@ -203,7 +214,7 @@ def _predict_effect(fault_type: str, kind: str, aim: str, topology: Topology) ->
 
 
 def _find_obstacle(fault_type: str, kind: str, aim: str, topology: Topology) -> str | None:
-    """Returns why this kind of fault cannot be aimed at a role or node, or None if it can."""
+    """Returns why this kind of fault is impossible on the role or node that `aim` names, or None if it is possible."""
     role, nodes = find_role_of_aim(aim, topology), list_nodes_of_aim(aim, topology)
     definition = FAULT_TYPES[fault_type]
     is_administrative = bool(definition.real and definition.real.adapter_methods)
@@ -214,12 +225,13 @@ def _find_obstacle(fault_type: str, kind: str, aim: str, topology: Topology) -> 
     if follows_leader and nodes != role.nodes:
         return f"{aim} is one node, which need not be the leader"
     if follows_leader and kind == SUCCESSION and role.limits_outages:
-        # Each new leader is killed at once, even if the previous one has not come back yet.
+        # This fault kills each new leader while the previous one may still be down, so too many nodes could be down.
         return _describe_outage_limit(role)
     if _reaches_other_roles(fault_type, kind):
         other_count = len(topology.node_ids) - (len(nodes) if kind == "isolate-all" else 1)
         return None if other_count else f"{aim} has no links to other nodes"
-    # A fault on a single node may still rely on the other nodes of its role, unless it is a script for all of them.
+    # Work out how many nodes the fault can use. Partitions and compound faults use only the targeted nodes. For other
+    # faults, such as a kill of one node, the whole role counts, because its other nodes keep serving.
     node_count = len(nodes) if fault_type in {PARTITION.name, COMPOUND.name} else len(role.nodes)
     if not fault_fits_cluster(f"{fault_type}:{kind}", node_count):
         return f"{aim} has only {format_count(node_count, 'node')}"
@@ -232,7 +244,7 @@ def _find_obstacle(fault_type: str, kind: str, aim: str, topology: Topology) -> 
 
 
 def _reaches_other_roles(fault_type: str, kind: str) -> bool:
-    """Returns whether a fault affects the links from its targets to all other nodes, whatever their roles are."""
+    """Returns whether a fault affects the links between its targets and every other node in the cluster."""
     if fault_type == PARTITION.name:
         return kind in TARGET_BY_ISOLATION_KIND
     return FAULT_TYPES[fault_type].select_edges is not None
@@ -253,6 +265,7 @@ def _describe_outage_limit(role: RoleLayout) -> str:
 
 def _explain_no_variant(fault_type: str, kinds: Sequence[str], aim: str, topology: Topology) -> str:
     aims = [aim] if aim else [role.name for role in topology.roles]
-    # The first kinds are those for a leader, so the last obstacle is the one that applies to the most general kind.
+    # Report why the last kind of fault is impossible. The first kind may only lack a leader, which would not explain
+    # why all the other kinds are impossible too.
     reasons = [_find_obstacle(fault_type, kinds[-1], name, topology) or f"{name} is not durable" for name in aims]
     return "; ".join(reasons)

@@ -1,11 +1,13 @@
 """Damages a node's stored data while the node is down. The node may stop, but it must not serve wrong data.
 
-Damage destroys one copy of the data, so it may affect only one node, in a cluster that can do without that node.
-`harness/sim/env/file_system.py` explains why.
+Damage destroys one copy of the data. So only one node is damaged, and the cluster must be able to work without that
+node. `harness/sim/env/file_system.py` explains why.
 
-In the simulator, one bit flips. On real nodes, a bit flips in any kind of file, or a file is truncated, or gets an old
-block back (`damage_node_files.py`). A bit flip without the parameter `file`, as in the schedules of earlier releases,
-hits the largest file and lasts only until the fault ends.
+In the simulator, one bit flips. On real nodes, the fault flips a bit, truncates a file, or reverts one block of a file
+to older content (`damage_node_files.py`).
+
+Schedules from earlier releases have bit flips without the parameter `file`. Those hit the largest file, and are undone
+when the fault ends.
 """
 
 from __future__ import annotations
@@ -50,7 +52,10 @@ MAX_SEED = 2**31
 
 
 def chooses_file(fault: Fault) -> bool:
-    """Returns whether a `rot` fault chooses among all files, unlike those in the schedules of earlier releases."""
+    """Returns whether a `rot` fault can damage any file of the node.
+
+    Returns False for a bit flip without the parameter `file`, which always hits the largest file.
+    """
     return "file" in fault.parameters or fault.kind in REAL_ONLY_KINDS
 
 
@@ -62,7 +67,7 @@ def _run_real_bit_rot(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fau
 
 
 def _flip_bit_in_largest_file(lifecycle: FaultLifecycle, ctx: FaultContext, node: ClusterNode) -> None:
-    """Kills a node, flips a bit in its data, and restarts it. The evidence is the file and offset of the flip."""
+    """Kills a node, flips a bit in its data, and restarts it. Reports the file and the offset of the flipped bit."""
     bit_flip: FileDamage | None = None
 
     def restore_bit_and_start_node() -> None:
@@ -105,8 +110,8 @@ def _plan_flip_in_largest_file(node: ClusterNode, place: float) -> FileDamage | 
 def _inject_simulated_bit_rot(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
     """Cuts the node's power, and flips one bit in its stored data.
 
-    The bit is chosen so that the node cannot mistake the damage for a torn last write. No bit flips if the log has
-    fewer than two records, or if another fault has already killed the node.
+    The bit is chosen so that the node cannot mistake the damage for a torn last write. The data is left intact if the
+    log has fewer than two records, or if another fault has already killed the node.
     """
     for node in active.nodes:
         host = ctx.hosts[node]
@@ -151,7 +156,8 @@ BIT_ROT = FaultType(
     real=RealImplementation(_run_real_bit_rot, can_target=lambda node: not node.is_down),
     simulated=SimulatedImplementation(_inject_simulated_bit_rot, _heal_simulated_bit_rot),
     schedule_policy=SchedulePolicy(
-        # A simulated node stays down for good, so the gap is a whole day there, and a run gets only one such fault.
+        # In the simulator, a damaged node stays down for good, so a run must not get a second `rot` fault. A gap of a
+        # whole day between two faults ensures that.
         FaultTimeRanges(
             duration_seconds=(2.0, 3.0),
             gap_seconds=(86_400, 86_400),

@@ -141,7 +141,8 @@ def get_scheduling_rules(fault_type: str, fault_names: Iterable[str]) -> Schedul
     assert policy is not None, f"{fault_type} faults cannot be scheduled"
     requested = [name.partition(":")[2] for name in fault_names if parse_fault_type_from_name(name) == fault_type]
     if not requested or "" in requested:
-        # A plain type name such as `kill` selects all default variants. Opt-in variants that the user named go first.
+        # The user named only the type, such as `kill`, which selects all of its default subtypes. If the user also
+        # named subtypes that are off by default, those are added and run first.
         opted_in = tuple(variant for variant in policy.opt_in_variants if variant in requested)
         return msgspec.structs.replace(
             policy, variants=(*opted_in, *policy.variants), opening_variants=(*opted_in, *policy.opening_variants)
@@ -155,7 +156,8 @@ def get_scheduling_rules(fault_type: str, fault_names: Iterable[str]) -> Schedul
 def any_fault_needs_fsync_interception(fault_types: Collection[str]) -> bool:
     """Returns whether any of the fault types needs the nodes' fsync calls to be intercepted from their first start."""
     if COMPOUND.name in fault_types:
-        # Only some compound faults need interception. `needs_sync_tracking` is not used, as it would make all need it.
+        # Some compound faults need fsync to be intercepted, so turn interception on for all of them. The type does not
+        # set `needs_sync_tracking`, because the other compound faults also work without interception.
         return True
     implementations = [FAULT_TYPES[name].real for name in fault_types]
     return any(real and real.needs_sync_tracking for real in implementations)
@@ -166,8 +168,8 @@ def list_links_affected_by_fault(
 ) -> list[Edge]:
     """Returns the sorted directed links that a fault affects, or an empty list if it is not a network fault.
 
-    If the leader or the previous leader is unknown (""), the first suitable node of the fault's shuffled node list (the
-    parameter `order`) takes its place.
+    Some faults, such as `isolate-leader`, depend on the current or the previous leader. Pass "" if that leader is
+    unknown. A node from the fault's parameter `order` is then used instead.
     """
     order = [node for node in fault.parameters["order"] if node in node_ids]
     select_edges = FAULT_TYPES[fault.family].select_edges
@@ -179,8 +181,8 @@ def list_links_affected_by_fault(
 def describe_fault(fault: Fault, *, has_leader: bool = True, leader_substitute: str | None = None) -> str:
     """Describes a fault in a few words, for progress lines and the report's timeline.
 
-    `leader_substitute` is the node that was targeted instead of the leader, because the leader was down or the store
-    has none. For a store without a leader, it defaults to the first node in the fault's order.
+    A fault for the leader hits another node if the leader is down or the store has none. `leader_substitute` names that
+    node. If the store has no leader, the default is the first node in the fault's parameter `order`.
     """
     if leader_substitute is None and not has_leader:
         leader_substitute = next(iter(fault.parameters.get("order", ())), None)

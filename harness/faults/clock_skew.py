@@ -53,7 +53,7 @@ FROZEN_RATE_PPM = -1_000_000
 DAY_SECONDS = 86_400
 # A process's clock functions cannot be patched while one of its threads is inside them, so the patch is retried.
 MAX_PATCH_RETRIES = 100
-# A restart resets a node's clocks, so the fault checks this often whether it has to skew them again.
+# A restart gives a node the true time again. The fault polls at this interval to skew restarted nodes anew.
 RESTART_POLL_INTERVAL_NS = 50 * MILLISECOND
 
 Result = TypeVar("Result")
@@ -84,7 +84,10 @@ def apply_to_node_clocks(node: ClusterNode, operation: Callable[[ProcessClocks],
 
 
 def _check_clocks_can_be_skewed(ctx: FaultContext) -> None:
-    """Applies a skew of zero to one node, which raises `HostError` if this machine cannot patch its clocks."""
+    """Tests whether this machine allows changing the clocks of a node's process. Raises `HostError` if not.
+
+    The test applies a skew of zero to one node.
+    """
     node = next(iter(ctx.nodes.values()))
     apply_to_node_clocks(node, lambda clocks: clocks.skew_clock(CLOCK_MONOTONIC))
 
@@ -96,7 +99,8 @@ class _RealClockSkew:
         self.node_by_skewed_pid: dict[int, ClusterNode] = {}
         self._lifecycle = lifecycle
         self._nodes = nodes
-        # A strobing clock alternates between 1 (running fast) and -1 (frozen). For all other skews, this stays 1.
+        # The skew is multiplied by this sign. A `strobe` fault flips it between 1 (the clock runs fast) and -1 (the
+        # clock stands still). Other faults leave it at 1.
         self._direction = 1
 
     def skew_new_processes(self) -> bool:
@@ -126,7 +130,10 @@ class _RealClockSkew:
             self._lifecycle.sleep_ns(max(freeze_durations_ns, default=0))
 
     def read_offsets_ms(self) -> Evidence:
-        """Returns how far each node's monotonic clock is ahead, for the nodes whose skewed process still runs."""
+        """Returns how far each node's monotonic clock is ahead of the true time.
+
+        Nodes are included only while the process that this fault skewed is still running.
+        """
         return {
             node.name: round(_read_monotonic_offset_ns(node) / MILLISECOND, 3) for node in self._running_skewed_nodes()
         }
@@ -161,7 +168,10 @@ def _read_monotonic_offset_ns(node: ClusterNode) -> int:
 
 
 def _run_real_clock_skew(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
-    """Skews the nodes' clocks until the fault is healed, and confirms that by reading the offsets from their memory."""
+    """Skews the nodes' clocks until the fault ends.
+
+    To confirm that the skew works, it reads each node's clock offset from the memory of the node's process.
+    """
     parameters = lifecycle.fault.parameters
     skew = _RealClockSkew(lifecycle, [ctx.nodes[name] for name in targets.nodes])
     with lifecycle.heal_on_exit(skew.reset_all_clocks):

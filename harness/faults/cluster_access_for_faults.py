@@ -38,13 +38,13 @@ class FaultContext(msgspec.Struct, frozen=True):
     get_program: Callable[[str, str], NodeProgram]
     # This function returns how many updates the store has acknowledged to clients so far.
     acknowledged_updates: Callable[[], int] = lambda: 0
-    # Of all acknowledged updates that have changed data, the newest was sent at this `time.monotonic()` value.
+    # This function returns the send time (`time.monotonic()`) of the newest acknowledged update that has changed data.
     newest_update_sent_at: Callable[[], float] = lambda: 0.0
     # `is_under_load` returns whether the clients are still sending updates.
     is_under_load: Callable[[], bool] = lambda: True
     # `is_ready` returns whether a starting node that accepts connections also passes its readiness checks.
     is_ready: Callable[[str], bool] = lambda _node: True
-    # Each of these operators looks for a leader only among the nodes of its role.
+    # Each role (a named group of nodes) has its own admin client, which looks for a leader only among those nodes.
     admin_by_role: dict[str, ClusterOperator] = {}
     crash_coverage: CrashCoverage = msgspec.field(default_factory=CrashCoverage)
     # This list holds how long each leader failover took, as measured by the multi-step (compound) faults.
@@ -65,7 +65,7 @@ class FaultContext(msgspec.Struct, frozen=True):
         return self.optional_disks
 
     def restrict_to_role(self, role: str, nodes: Collection[str]) -> FaultContext:
-        """Returns the context of a fault that is aimed at a role, and in which only the given nodes take part."""
+        """Returns a copy of this context that contains only the given nodes, and uses the admin client of `role`."""
         return msgspec.structs.replace(
             self,
             nodes={name: node for name, node in self.nodes.items() if name in nodes},

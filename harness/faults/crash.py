@@ -1,18 +1,17 @@
 """Crashes a node exactly before or after one of its file system calls, without any help from the store.
 
-Such a call is a crash point. The kind of the fault says what happens there:
+The chosen call is the "crash point". The kind of the fault says what happens there:
 
 - `kill`: the node is killed.
 - `power`: the node is killed and loses its unsynced writes.
-- `stall`: the call, and the node's other crash points, block for longer than an election timeout.
+- `stall`: the call blocks for longer than an election timeout. So do other calls that could be crash points.
 - `error`: the call fails. The node may exit, and then restarts as after a power cut.
 
-When the fault starts, it chooses a phase of the node, such as catching up, and a crash point in that phase (see
-`harness/disk/crash_coverage.py`). These choices become parameters of the fault, so that a replay crashes the node at
-the same point. `prepare_node_for_crash.py` brings the node into the phase, and afterwards makes the cluster depend on
-that node. `crash_at_syscall.py` arms the traps that stop the node at the point.
+The fault first chooses what the node should be doing, such as catching up, and then a call in that activity (see
+`harness/disk/crash_coverage.py`). It saves both choices, so that a replay crashes the node at the same point.
+`prepare_node_for_crash.py` gets the node into that activity, and `crash_at_syscall.py` stops it at the call.
 
-Simulated nodes make no system calls, so there the node dies in the middle of a step, as with the fault type `kill`.
+Simulated nodes make no system calls. They die between two of their actions instead, such as two sends.
 """
 
 from __future__ import annotations
@@ -53,9 +52,9 @@ from splitbrain.harness.faults.prepare_node_for_crash import CrashScript, list_n
 from splitbrain.harness.faults.track_inject_and_heal import FaultLifecycle, wait_until_nodes_serve_again
 from splitbrain.harness.faults.validate_crash_parameters import validate_crash_parameters
 
-# Each kind of crash uses other fault types: `crash:error`, for example, runs only if `disk` and `power` are allowed.
+# A crash runs only if the user allows the fault types that it involves. `crash:error` needs `disk` and `power`.
 REQUIRED_TYPES_BY_KIND = {"kill": {"kill"}, "power": {"power"}, "stall": {"stall"}, "error": {"disk", "power"}}
-# A variant that is listed several times is scheduled that many times as often.
+# The repetitions are weights: out of 15 crashes, 9 are kills and 4 are power cuts.
 WEIGHTED_CRASH_VARIANTS = ("kill",) * 9 + ("power",) * 4 + ("error", "stall")
 # `crash:minority` is a gentler variant: it crashes nodes only by killing them, and always keeps a majority running.
 MINORITY_VARIANT = "minority"
@@ -63,7 +62,7 @@ MINORITY_PARAMETERS = {"spares_majority": True, "promote": False}
 NO_CRASH_POINT = "the node made no file system call in its data folder that was due to be tried"
 
 MAX_CRASHES_PER_FAULT = 4
-# For each kind of crash, this share happens at a write(2). The rest happens at other calls, such as fsync or rename.
+# This is the probability that a crash happens at a write(2), rather than at another call such as fsync or rename.
 WRITE_POINT_SHARE_BY_KIND = {"kill": 0.1, "error": 0.5}
 
 
@@ -91,10 +90,11 @@ def _run_real_crash(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fault
     series = CrashSeries(lifecycle, ctx, script)
     victim = script.victim
     lifecycle.resolved["nodes"] = [victim.name]
-    # What the node will be doing is recorded for replays now, because merely setting that up may already expose a bug.
+    # Save the chosen phase, such as restarting, before any crash happens. Getting the node into that phase may already
+    # expose a bug, so a replay must repeat it.
     lifecycle.resolved["parameters"] = {"phase": choice.phase.value}
     if "point" not in fault.parameters:
-        # The count starts at 0, so that if this run never gets to crash the node, a replay does not crash it either.
+        # Save the number of crashes as 0 for now. If this run never crashes the node, a replay then does not either.
         lifecycle.resolved["parameters"]["crashes"] = 0
     has_side_effects = choice.phase in {*RESTART_PHASES, NodePhase.MAINTENANCE} or _uses_write_points(fault)
 
@@ -107,7 +107,8 @@ def _run_real_crash(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fault
         elif has_side_effects:
             _report_effect_without_crash(lifecycle, script)
         if _uses_write_points(fault) and (not series.crashes or fault.kind == "stall"):
-            # The seccomp filter for writes slows the node down and cannot be removed, so the node restarts without it.
+            # Intercepting writes slows the node down, and a seccomp filter cannot be removed from a running process. So
+            # restart the node without the filter.
             ctx.disks.intercept_writes(victim.name, enabled=False)
             script.restart_victim()
     if series.crashes or has_side_effects:
@@ -128,9 +129,9 @@ def _disarm_traps_and_start_nodes(lifecycle: FaultLifecycle, ctx: FaultContext, 
 
 
 def _report_effect_without_crash(lifecycle: FaultLifecycle, script: CrashScript) -> None:
-    """Reports a fault that restarted the node or ran its maintenance, but never reached the planned crash.
+    """Reports that the fault took effect, although the node never made the call at which it was to crash.
 
-    Those steps alone may expose a bug, so a replay must repeat them. The fault thus counts as having taken effect.
+    The fault has still restarted the node or run a maintenance action, which can expose a bug on its own.
     """
     if script.phase not in RESTART_PHASES:
         lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=TRAP_MECHANISM)
@@ -164,7 +165,8 @@ def _choose_phase_and_points(lifecycle: FaultLifecycle, ctx: FaultContext) -> Cr
     if "phase" in parameters:
         phases = [phase for phase in phases if phase == parameters["phase"]]
     elif _uses_write_points(fault) and len(ctx.nodes) > 1:
-        # A crash at a write needs a restart with a new seccomp filter first, after which the node no longer leads.
+        # To intercept writes, the node must first be restarted with a new seccomp filter. A leader loses its leadership
+        # in that restart, so it cannot be crashed at a write while it leads.
         phases = [phase for phase in phases if phase is not NodePhase.LEADER]
     if not phases:
         return None
@@ -181,7 +183,11 @@ def _uses_write_points(fault: Fault) -> bool:
 
 
 def _prepare_victim(lifecycle: FaultLifecycle, ctx: FaultContext, script: CrashScript) -> None:
-    """Kills or restarts the node that is to crash, if the planned crash needs a fresh process."""
+    """Gets the target node ready for its crash.
+
+    A node that is to crash during a restart is killed first. A running node that is to crash at a write is restarted,
+    so that its writes can be intercepted.
+    """
     uses_write_points = _uses_write_points(lifecycle.fault)
     ctx.disks.intercept_writes(script.victim.name, enabled=uses_write_points)
     if script.phase in RESTART_PHASES:
@@ -189,7 +195,7 @@ def _prepare_victim(lifecycle: FaultLifecycle, ctx: FaultContext, script: CrashS
         mechanism = "SIGKILL, then a trap on the file system calls of the next start"
         lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=mechanism)
     elif uses_write_points:
-        # Only a new process can get the seccomp filter that intercepts writes.
+        # Restart the node, because the seccomp filter that intercepts writes is installed only when a process starts.
         script.restart_victim()
 
 
@@ -213,7 +219,8 @@ def _sample_crash_variant(variant: str, rng: Random, _number: int) -> SampledFau
     parameters = {
         "survives": sample_seed_for_surviving_writes(rng),
         "promote": rng.random() < 0.5,
-        "effects": rng.randint(1, 4),  # A simulated node dies at its n-th next action, such as a send.
+        # In the simulator, 3 means that the node dies at its third action from now, such as sending a message.
+        "effects": rng.randint(1, 4),
         "crashes": rng.randint(1, MAX_CRASHES_PER_FAULT),
         "restart_again": rng.random() < 0.5,
         "writes": rng.random() < WRITE_POINT_SHARE_BY_KIND.get(kind, 0.0),
@@ -224,12 +231,12 @@ def _sample_crash_variant(variant: str, rng: Random, _number: int) -> SampledFau
 
 
 def possible_crash_kinds(excluded_types: Collection[str]) -> list[str]:
-    """Returns the crash faults that may run, such as `crash:power`, given the fault types that are ruled out.
+    """Returns the names of the crash faults, such as `crash:power`, that involve none of `excluded_types`.
 
-    A name appears several times if it should be chosen more often.
+    Faults that should be chosen more often appear several times in the list.
     """
     if CRASH.name in excluded_types or KILL.name in excluded_types:
-        # Without `kill`, no crash fault can run, since each one kills nodes in its setup, for example to make one lag.
+        # Every crash fault may kill nodes during its setup. So excluding `kill` excludes all crash faults too.
         return []
     return [
         f"{CRASH.name}:{kind}"

@@ -1,7 +1,7 @@
 """Crashes a node at a chosen file system call, and then possibly again while the node recovers.
 
-The node is stopped at the call by a trap, which works like a breakpoint. Preparing the first crash takes seconds, but
-another crash during the recovery costs only one more start.
+The node is stopped at the call by a "trap", which works like a breakpoint. Repeated crashes are cheap: preparing the
+first crash takes seconds, but each further crash needs only one more restart.
 """
 
 from __future__ import annotations
@@ -37,25 +37,28 @@ CRASH_METHODS = {
 
 TRAP_MECHANISM = "a trap on the node's file system calls"
 
-# A node stays blocked in its disk call this long before it is killed, so a buggy one can acknowledge unsynced updates.
+# A node is blocked in its file system call for this long before it is killed. That gives a buggy store time to
+# acknowledge updates that are not on disk yet.
 DISK_FREEZE_SECONDS = 0.3
 # A node that is to be killed after a system call gets at most this long to finish the call.
 SYSCALL_TIMEOUT_SECONDS = 2.0
 STALL_DURATION_SECONDS = 2.0
-# After an injected I/O error, the node gets this long before it is killed, so a store that ignores the error shows it.
+# After an injected I/O error, the node may run for this long before it is killed. That gives a buggy store time to
+# ignore the error and carry on.
 ERROR_REACTION_SECONDS = 0.5
-# If the node makes none of the chosen file system calls, the fault waits this long to crash it at any other call.
+# If the node makes none of the file system calls that were chosen for its crash, any other call will do. This is the
+# timeout for such a call.
 ANY_POINT_TIMEOUT_SECONDS = 1.0
 # Maintenance may continue in the background after it was requested, so its system calls are watched this much longer.
 BACKGROUND_MAINTENANCE_SECONDS = 0.5
 
-# A restarted node is assumed to have caught up once its file system calls only repeat, as appends to the log do.
-# The harness polls the node's calls, and requires this many polls that show repeated calls but no new one.
-# Counting repeated calls instead of polls would end the wait too soon, since a starting node makes bursts of them.
+# A restarted node has probably caught up once it only repeats earlier file system calls, such as log appends. It counts
+# as caught up after this many polls that saw only repeats. Polls are counted instead of calls, because a starting node
+# can repeat one call many times in a short burst.
 STEADY_STATE_POLL_COUNT = 15
 # A lagging node counts as caught up only after at least this long, since its leader may be slow to send a snapshot.
 MIN_STEADY_SECONDS_BY_PHASE = {NodePhase.CATCH_UP: 1.0}
-# If a restarted node makes no file system call that it has not made before for this long, it counts as caught up.
+# A restarted node also counts as caught up once this much time passes without a new kind of file system call.
 QUIET_PERIOD_SECONDS = 2.0
 # A starting node gets this long for its first file system call. Some stores listen long before they touch a file.
 FIRST_POINT_TIMEOUT_SECONDS = 5.0
@@ -64,23 +67,23 @@ FIRST_POINT_TIMEOUT_SECONDS = 5.0
 def build_syscall_trap_for_crash(choice: CrashChoice, kind: str, startup: frozenset[str] = frozenset()) -> TrapSpec:
     """Returns a breakpoint (trap) that stops a node at the file system calls chosen for its crash.
 
-    `startup` lists the calls of a normal start. They cannot stop the node until it accepts connections, so a crash that
-    is meant for later work does not happen during the start.
+    The breakpoint ignores the calls in `startup` until the node accepts connections. This keeps a crash that is meant
+    for later from happening while the node is still starting.
     """
     modes = {point: CRASH_METHODS[kind][method] for point, method in choice.methods.items()}
     return TrapSpec(None, choice.avoid, modes=modes, startup=startup)
 
 
 def _observe_without_crashing(phase: NodePhase) -> CrashChoice:
-    """Returns a crash plan that names no call to crash at, for use when the node's calls should only be recorded."""
+    """Returns a crash plan that never crashes the node, so that its file system calls are only recorded."""
     return CrashChoice(phase, {})
 
 
 class CrashSeries:
-    """Crashes one node at a file system call, and possibly again during its recovery. Records each attempt.
+    """Crashes one node (the victim) at a file system call, and possibly again during its recovery.
 
-    `CrashScript` has already selected the node, which is called the victim. Normally this class chooses the call. In a
-    replay, the fault's parameters name the call instead, and the fault is then called pinned.
+    Every attempt is recorded. Normally the calls are chosen during the run. In a replay, the fault's parameters name
+    the exact calls, and the code calls the fault "pinned".
     """
 
     def __init__(self, lifecycle: FaultLifecycle, ctx: FaultContext, script: CrashScript) -> None:
@@ -91,7 +94,8 @@ class CrashSeries:
         self._is_pinned = "point" in self._parameters
         self._methods = list(CRASH_METHODS[self._kind])
         self._last_maintenance_action: str | None = None
-        # These calls are typical of a restart. They are skipped until the node listens, so the crash hits later work.
+        # These are the file system calls of a normal start. The node is not crashed at them until it accepts
+        # connections, so that a crash meant for later does not happen during the start.
         self._startup_points: frozenset[str] = frozenset()
 
     def run_first_crash(self, choice: CrashChoice) -> bool:
@@ -112,7 +116,8 @@ class CrashSeries:
         missed_points = choice.wanted if point is None else ()
         is_late = point is None and self._script.is_worth_continuing()
         if is_late:
-            # The node made none of the chosen calls. So as not to waste the long setup, it is crashed at a later call.
+            # The node made none of the file system calls at which it was to crash. Preparing the crash took a long
+            # time, so try to crash the node at a later call instead of giving up.
             if not self._is_pinned:
                 choice = choose_crash_at_next_syscall(phase, self._methods)
             point = self._await_late_crash_point(choice)
@@ -140,7 +145,8 @@ class CrashSeries:
             choice = self._choose_next_recovery_crash(phase)
             point, passed_points = self._run_phase_under_trap(choice, swap_majority=phase is NodePhase.QUORUM)
             method = choice.method_at(point) if point else None
-            # Expected calls count as missed only in a plain restart, since a catch-up may already be complete.
+            # If the node made none of the expected calls, record them as missed, but only after a plain restart. A node
+            # that was catching up may have finished before the last crash, and so had no reason to make them.
             missed_points = choice.wanted if point is None and phase is NodePhase.RESTART else ()
             attempt = CrashAttempt(
                 phase, method or self._methods[0], point, passed_points, missed_points, follow_up=True
@@ -173,7 +179,8 @@ class CrashSeries:
     def _choose_next_recovery_crash(self, phase: NodePhase) -> CrashChoice:
         """Chooses at which file system calls the node is crashed again while it recovers from the previous crash."""
         crash_count = len(self.crashes)
-        # A node that is needed for a majority crashes only once, or the old leader could repair its damage unseen.
+        # In the QUORUM phase, the node is crashed only once. Further crashes could let the old leader repair the node's
+        # data before any client has seen the damage.
         if phase is NodePhase.QUORUM or self._kind == "error" or not self._script.is_worth_continuing():
             return _observe_without_crashing(phase)
         if self._is_pinned:
@@ -188,9 +195,12 @@ class CrashSeries:
     def _run_phase_under_trap(
         self, choice: CrashChoice, *, swap_majority: bool = False
     ) -> tuple[str | None, tuple[str, ...]]:
-        """Lets the node restart, serve or run maintenance, and stops it at the first of the chosen file system calls.
+        """Lets the node work, for example restart, until it makes a file system call that was chosen for its crash.
 
-        Returns the call at which the node was stopped, or None, and all distinct calls that the node has made.
+        Returns two values:
+
+        - The call at which the node is now stopped, or None if it made none of the chosen calls.
+        - All distinct file system calls that the node has made meanwhile.
         """
         node, script = self._victim.name, self._script
         self._startup_points = self._list_startup_points(choice.phase)
@@ -221,7 +231,11 @@ class CrashSeries:
         return self._ctx.crash_coverage.typical_points(NodePhase.RESTART)
 
     def _await_victim_caught_up(self, phase: NodePhase) -> None:
-        """Waits until the node's system calls suggest that it has caught up, or until it is stopped or exits."""
+        """Waits until the restarted node seems to have caught up with the cluster.
+
+        The sign for that is that the node makes no new kinds of file system calls. The wait also ends if the node
+        exits, or reaches the call at which it is to crash.
+        """
         previous_state = TrapState(None, ())
         polls_with_repeats = 0
         last_new_point_seconds = self._lifecycle.now_seconds()
@@ -262,9 +276,9 @@ class CrashSeries:
         return self._disks.trap_state(self._victim.name).fired_at is not None
 
     def _withdraw_error_excuse(self) -> None:
-        """Holds the node responsible for its exits and logged errors again, since the planned I/O error never happened.
+        """Makes the node's exits and logged errors count as failures again, because no I/O error was injected.
 
-        Both were tolerated in advance, because a correct node may react to an I/O error in these ways.
+        They were allowed beforehand, since a correct node may exit or log an error when a disk call fails.
         """
         if self._kind != "error":
             return
@@ -311,6 +325,6 @@ class CrashSeries:
         victim = self._victim
         lost = victim.call_while_down(partial(self._disks.cut_power, victim.name, self._parameters.get("survives", 0)))
         if self._kind == "power":
-            # Each power cut has to be prepared separately, and the node may lose power again while it recovers.
+            # The node may lose power again while it recovers, so start to track its syncs for that next power cut.
             self._disks.prepare_power_cut(victim.name)
         return lost

@@ -1,10 +1,11 @@
 """Runs the faults that an adapter defines in `custom_faults`, such as resharding or a backup.
 
-Each custom fault is a fault type of its own, so it has its own timeline in the schedule and its own pass criteria. That
-type follows from the fault's name alone. Stored runs can therefore be read without loading their adapter.
+A custom fault has a method `do` that injects it, `evidence` that confirms its effect, and optionally `undo`. It runs on
+one node. If `do` raises `NotDone`, the next target node is tried. The fault's parameter `seed` initializes the random
+generator that `do` receives.
 
-A custom fault acts on one node: the first of its targets whose `do` does not raise `NotDone`. The parameter `seed`
-initializes the random generator that `do` gets.
+Each custom fault counts as a separate fault type, for example in the schedule. The type is built from the fault's name
+alone, so a stored run can be read without loading its adapter.
 """
 
 from __future__ import annotations
@@ -38,10 +39,12 @@ CUSTOM_FAULT_NAME_PATTERN = re.compile(r"[a-z][a-z0-9_-]*")
 CUSTOM_FAULT_MECHANISM = "a custom fault of the adapter"
 ANY_NODE = "one"
 MAX_SEED = 2**31
-# A method may start a separate program, which takes long on a busy machine.
+# This timeout for each method of a custom fault is generous, because a method may have to start another program.
 METHOD_TIMEOUT_SECONDS = 20.0
-# `evidence` is repeated this long while it finds none, and `undo` while it fails. So is `do` while it raises `NotDone`,
-# but not past the planned end of the fault.
+# The methods of a custom fault are retried for up to this long:
+# - `do` while it raises `NotDone`, but not past the planned end of the fault.
+# - `evidence` while it sees no effect of the fault.
+# - `undo` while it fails.
 RETRY_TIMEOUT_SECONDS = 10.0
 RETRY_INTERVAL_NS = 100 * MILLISECOND
 
@@ -53,7 +56,7 @@ class _CustomFaultRun:
         self._lifecycle = lifecycle
         self._ctx = ctx
         self._fault = lifecycle.fault
-        # This is the node on which `do` has run, at least in part.
+        # This is the last node on which the fault's `do` method was called. `evidence` and `undo` use the same node.
         self._node: str | None = None
 
     def run(self, candidates: Sequence[str]) -> None:
@@ -80,7 +83,11 @@ class _CustomFaultRun:
         wait_until_nodes_serve_again(lifecycle, [self._ctx.nodes[node] for node in lifecycle.resolved["nodes"]])
 
     def _do_on_first_willing_node(self, candidates: Sequence[str]) -> str | None:
-        """Calls `do` until it completes on some node. Returns why it never did, or None. Raises `AdapterError`."""
+        """Calls the custom fault's `do` method on one node after another, until a call succeeds.
+
+        Returns None on success, and otherwise the reason why no node accepted the fault. Raises `AdapterError` if `do`
+        itself fails.
+        """
         deadline = self._new_deadline()
         refusal = "all of its nodes were down"
         while True:
@@ -97,7 +104,10 @@ class _CustomFaultRun:
                 return refusal
 
     def _await_evidence(self) -> str:
-        """Polls `evidence`, and returns its result. Raises `AdapterError` if there is none in time."""
+        """Polls the custom fault's `evidence` method until it reports an effect, and returns that report.
+
+        Raises `AdapterError` after a timeout.
+        """
         deadline = self._new_deadline()
         while True:
             try:
@@ -112,7 +122,10 @@ class _CustomFaultRun:
                 raise AdapterError(problem)
 
     def _undo(self) -> str | None:
-        """Calls `undo` until it completes, since other faults may keep nodes down. Returns its last error, or None."""
+        """Calls the custom fault's `undo` method. Returns None on success, and otherwise the last error.
+
+        A failed call is retried for a while, because another fault may have taken a node down temporarily.
+        """
         deadline = self._new_deadline()
         while True:
             try:
@@ -146,7 +159,10 @@ def _run_real_custom_fault(lifecycle: FaultLifecycle, ctx: FaultContext, targets
 
 
 def _may_run_on_any_node(fault: Fault) -> bool:
-    """Returns whether all nodes that take part in the fault will do. One aimed at a role names its first choice."""
+    """Returns whether the custom fault may move on to other nodes if its first target does not accept it.
+
+    That holds if the user asked for any one node (`one`), or for any one node of a role (such as `db:one`).
+    """
     variant_for_role = f"{fault.parameters.get(ROLE_PARAMETER)}:{ANY_NODE}"
     return ANY_NODE in fault.targets or fault.parameters.get(VARIANT_PARAMETER) == variant_for_role
 

@@ -1,13 +1,14 @@
 """Runs the fault `rot` on a real node: kills the node, damages one of its files, and starts it again.
 
-No checksum reveals some damage. A log that was truncated, has lost its last block, or has a wrong bit in its last
-record looks as if a crash had interrupted a write, so a correct node starts without entries that it has acknowledged
-(Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage", FAST 2018). Together with a node that lags, it
-could form a majority that has lost them. So before such damage, the other nodes must acknowledge an update that was
-sent after the kill. A majority of healthy nodes then has that update and all entries before it.
+If the node keeps running, the damage stays. If the node stops, its files are repaired so that the run can go on.
 
-The damage stays for as long as the node runs with it. A node that stops gets its data back, as from an operator, so
-that the run can go on.
+Some damage cannot be detected, even with checksums. For example, a truncated log looks as if a crash had interrupted
+the last write. A correct node then starts without entries that it has acknowledged. Together with a lagging node, it
+could form a majority that lacks those entries. See Alagappan et al., "Protocol-Aware Recovery for Consensus-Based
+Storage", FAST 2018.
+
+That loss would not be the store's fault. So before causing such damage, the fault waits until the other nodes have
+acknowledged a new update. This proves that a majority of undamaged nodes has all earlier entries.
 """
 
 from __future__ import annotations
@@ -41,14 +42,14 @@ from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
-# A file is damaged at this fraction of its data, unless the fault's parameter `place` gives another fraction.
+# This is the default position of the damage in a file: 0 is the start of its data, and 1 is the end.
 DEFAULT_PLACE = 0.3
 # A restarted node gets this long to either detect the damage or start serving.
 START_TIMEOUT_SECONDS = 15.0
 START_POLL_INTERVAL_NS = 50 * MILLISECOND
 # A node that accepts connections may still stop once it hears from the leader, so it is watched for this much longer.
 WATCH_AFTER_START_NS = SECOND
-# An old block is at least this old.
+# One kind of damage reverts a block of a file to its earlier content. That content is at least this old.
 OLD_BLOCK_AGE_NS = SECOND
 
 NO_NEWER_UPDATE = "the other nodes acknowledged no update without it, so the damage might have cost the only copy"
@@ -59,7 +60,7 @@ class DamageSkippedError(Exception):
 
 
 def damage_node_files(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
-    """Damages a file of a node. The evidence is the file, the place and the kind of the damage."""
+    """Kills a node, damages one of its files, and restarts it. Reports which file was damaged, where and how."""
     try:
         with _lock_membership(lifecycle, ctx):
             node = select_node_to_lose_data(lifecycle, ctx, targets.nodes[0])
@@ -76,7 +77,10 @@ def damage_node_files(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fau
 
 @contextlib.contextmanager
 def _lock_membership(lifecycle: FaultLifecycle, ctx: FaultContext) -> Iterator[None]:
-    """Keeps other damage and membership changes away, because one node is no minority of a cluster that has shrunk."""
+    """Keeps membership changes and other file damage from running during the `with` block.
+
+    Damaging a node is safe only while that node is a minority. It may not be one if other nodes have been removed.
+    """
     if not lifecycle.poll_until(partial(ctx.admin.membership_lock.acquire, blocking=False)):
         raise DamageSkippedError("a membership change or other damage lasted until its end")
     try:
@@ -134,7 +138,10 @@ class _DamageScript:
         return f"{self._node.name} has written data to {files} in its data folder"
 
     def _copy_running_node(self) -> DataFolderCopy:
-        """Copies the node's files, and lets the node go on working, so that the copy has old versions of blocks."""
+        """Copies the node's files, and then waits while the node keeps writing.
+
+        Blocks that change during the wait can later be reverted to their older content in the copy.
+        """
         with self._node.suspend_temporarily():
             copy = DataFolderCopy(self._data_folder, self._copies_folder / "earlier")
         self._await_newer_update()
@@ -142,7 +149,11 @@ class _DamageScript:
         return copy
 
     def _choose_harmless_damage(self, earlier_copy: DataFolderCopy | None) -> ChosenDamage:
-        """Chooses the damage, and waits until it can cost a correct store no acknowledged update."""
+        """Chooses how to damage the node's files, such that a correct store loses no acknowledged update.
+
+        Some damage makes the node forget writes. In that case, this first waits until the other nodes have committed a
+        newer update, which proves that they have those writes.
+        """
         tries = self._ctx.crash_coverage.count_damaged_files(self._request.kind)
         chooser = DamageChooser(self._find_files(), tries, earlier_copy)
         chosen = chooser.choose(self._request)
@@ -155,7 +166,10 @@ class _DamageScript:
         raise DamageSkippedError(NO_NEWER_UPDATE)
 
     def _await_newer_update(self) -> bool:
-        """Waits until the cluster has acknowledged an update that is sent from now on. Returns False if it does not."""
+        """Waits until the cluster acknowledges an update that was sent after this call began.
+
+        Returns False if the wait times out, or the clients stop first.
+        """
         now_seconds = self._lifecycle.now_seconds()
 
         def has_newer_update() -> bool:
@@ -226,14 +240,15 @@ class _DamageScript:
         start_count = node.start_count
         if node.call_while_down(partial(self._undo_damage, damage)):
             repair = "the damage was undone"
-        # The backup lacks whatever the node has acknowledged since, so restoring it resembles a lost write too.
+        # The backup is from before the damage, so restoring it makes the node forget newer writes. Wait for a new
+        # update first, which shows that the other nodes have those writes.
         elif self._await_newer_update() and node.call_while_down(
             lambda: node.start_count == start_count and self._restore_backup()
         ):
             repair = "the node had changed the file, so all its files were restored"
         else:
             repair = "none"
-        # The node may have stopped because of the damage of an earlier fault.
+        # Also undo the damage from earlier faults, because that may be what made the node stop.
         node.call_while_down(node.repair_files)
         return {"reaction": reaction, "repair": repair}
 

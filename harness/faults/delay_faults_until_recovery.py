@@ -1,12 +1,13 @@
-"""Decides when the nemesis waits so that a cluster can recover.
+"""Delays new faults while the cluster is not serving enough requests.
 
-A schedule is generated before the run, for a store that replaces its leader within a second or two. A slower store, or
-one with few nodes under many fault types, would get the next fault before it has recovered, and would stay down for
-the whole run. Nothing can go wrong in a store that serves no client, so such a run tests nothing. Therefore no new
-fault starts while the cluster has been available for too small a share of the time, or has served too few updates.
-Faults that are active still end as planned.
+The fault schedule assumes that a store replaces its leader within a second or two. A slower store could get each fault
+before it has recovered from the last, and stay down for the whole run. The same can happen to a small cluster with many
+fault types. Such a run tests nothing, because clients get no responses to check.
 
-This module is pure. Times are nanoseconds from the start of the run.
+So no new fault starts while the cluster's uptime or its number of updates is too low. Active faults still end as
+planned.
+
+This module has no side effects. Times are nanoseconds from the start of the run.
 """
 
 from __future__ import annotations
@@ -14,14 +15,16 @@ from __future__ import annotations
 from splitbrain.harness.util.units import SECOND
 
 MIN_AVAILABLE_TIME_SHARE = 1 / 3
-# New faults wait while throughput is below this share of the fault-free rate. It is twice what a run needs to pass.
+# New faults wait while throughput is below this fraction of the throughput without faults. To leave a margin, the
+# fraction is twice the minimum that a run needs in order to pass.
 MIN_THROUGHPUT_SHARE = 0.2
-# For this long after faults begin, they start on time even if the cluster is unavailable, so that they can overlap.
+# At the beginning, faults are never delayed for this long. That lets them overlap even if the cluster is unavailable.
 INITIAL_GRACE_NS = 4 * SECOND
 # Fault schedules assume that the cluster is unavailable for about this long after a fault.
 EXPECTED_OUTAGE_NS = 2 * SECOND
-# If a store recovers slowly, faults wait until it has served enough updates to make up for this many future outages.
-# One spare outage would not be enough, because overlapping faults can cause several elections in a row.
+# A slow store serves no updates during a long outage, which lowers its average throughput. So the next fault waits
+# until the average would stay high enough even after this many more outages. The number is above 1 because overlapping
+# faults can cause several elections in a row.
 RESERVE_OUTAGE_COUNT = 3
 # A pause between updates is an outage if it is this many times longer than usual, and exceeds `MIN_OUTAGE_NS`.
 # A fixed limit alone would not do, because long pauses between updates are normal at low request rates.
@@ -30,7 +33,7 @@ MIN_OUTAGE_NS = SECOND // 4
 
 
 class FaultPacer:
-    """Measures how well a cluster serves under faults, from the updates that it acknowledges."""
+    """Tracks the cluster's uptime and throughput under faults, to decide when the next fault must wait."""
 
     def __init__(self) -> None:
         self._baseline_updates = 0
@@ -53,7 +56,7 @@ class FaultPacer:
         self._last_update_ns = now_ns
 
     def needs_recovery(self, now_ns: int, faults_start_ns: int, faults_end_ns: int, time_scale: float) -> bool:
-        """Returns whether the cluster must serve for a while before the next fault starts."""
+        """Returns whether the next fault must wait, because the cluster's uptime or throughput has been too low."""
         if not self._baseline_updates:
             # Without updates in the workload, availability cannot be measured, so faults are never delayed.
             return False
@@ -61,7 +64,8 @@ class FaultPacer:
         elapsed_ns = now_ns - faults_start_ns - grace_ns
         if self._available_ns < MIN_AVAILABLE_TIME_SHARE * elapsed_ns:
             return True
-        # The run may end before a slow store makes up for its next outage, so it must serve those updates in advance.
+        # Require extra updates from a store that has had long outages. The run may end soon after the next outage, and
+        # the store would then have no time left to bring its average throughput back up.
         reserve_ns = RESERVE_OUTAGE_COUNT * max(0.0, self._longest_outage_ns - EXPECTED_OUTAGE_NS * time_scale)
         horizon_ns = min(elapsed_ns + reserve_ns, faults_end_ns - faults_start_ns - grace_ns)
         fault_free_updates = self._baseline_updates * horizon_ns / faults_start_ns

@@ -18,7 +18,7 @@ class Crash(msgspec.Struct, frozen=True, omit_defaults=True):
     phase: NodePhase
     method: str
     point: str
-    # `late` is True if the node made none of the chosen calls in time, and was crashed during an extra wait afterwards.
+    # `late` is True if the crash came after the activity that it was meant to interrupt, such as a restart, had ended.
     late: bool = False
     # `listening` is True if the node may be crashed only after it has started to accept connections.
     listening: bool = False
@@ -60,7 +60,7 @@ def crashes_from_parameters(parameters: Mapping[str, Any]) -> list[Crash]:
 
 
 def crashes_to_parameters(crashes: Sequence[Crash]) -> dict[str, Any]:
-    """Returns the parameters with which a fault repeats these crashes."""
+    """Converts crashes to the parameters of a `crash` fault, so that a replay can repeat them."""
     first, *further = msgspec.to_builtins(list(crashes))
     return {**first, "again": further}
 

@@ -1,9 +1,10 @@
 """Makes a node's disk run full or fail an fsync. A correct node then stops, since it cannot make updates durable.
 
-On real nodes, every sync fails until the fault is healed. A full disk fails them with ENOSPC, as file systems with
-delayed allocation do. The node may exit by itself. The heal kills the node if it still runs, and removes its unsynced
-writes, because the kernel need not keep pages whose writeback failed. Then the node is restarted, as an operator would
-do it.
+On real nodes, every sync fails until the fault ends. For a full disk, the error is ENOSPC, as on file systems with
+delayed allocation.
+
+When the fault ends, the node is killed if it still runs, and is then restarted. Its unsynced writes are removed in
+between, because the kernel may discard pages that it failed to write back.
 """
 
 from __future__ import annotations
@@ -43,10 +44,10 @@ DISK_ERROR_TARGETS = ("leader", "one")
 
 
 def _run_real_disk_error(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
-    """Fails all syncs of the target nodes until the fault is healed. The count of failed syncs is the evidence."""
+    """Makes all syncs of the target nodes fail until the fault ends. Confirms this by counting the failed syncs."""
     disks, sync_fault = ctx.disks, SyncFault(error=ERRNO_BY_KIND[lifecycle.fault.kind])
     nodes = [ctx.nodes[name] for name in targets.nodes]
-    # Maps each node whose disk is now failing to its count of failed syncs from before this fault.
+    # For each affected node, this holds how many syncs had already failed before this fault began.
     failed_syncs_before: dict[str, int] = {}
 
     def make_syncs_fail() -> bool:

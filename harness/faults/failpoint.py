@@ -42,9 +42,10 @@ FAILPOINT_DESCRIPTIONS = {
     "after-snapshot": "after a snapshot, before its log is shortened",
 }
 FAILPOINT_METHODS = frozenset({"arm_failpoint", "fired_failpoints", "transfer_leadership", "take_snapshot"})
-# A failpoint in the write path fires after a random number of writes, which is at most this.
+# A failpoint in the write path fires at a randomly chosen write, between the 1st and this one.
 MAX_WRITES_BEFORE_FIRING = 40
-# Votes and snapshots are rare. So once per this many polls, the fault triggers an election or a snapshot itself.
+# A failpoint in a vote or a snapshot might never be reached, because those are rare. So while the fault polls whether
+# the failpoint has fired, it requests an election or a snapshot once per this many polls.
 POLLS_PER_REQUEST = 20
 
 
@@ -57,11 +58,11 @@ def _failpoint_unsupported_reason(ctx: FaultContext) -> str | None:
 
 
 def _run_real_failpoint(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
-    """Arms a failpoint and waits until it fires. The evidence is the node's exit, or its own report of a stall."""
+    """Arms a failpoint, and waits until the node exits or reports that the failpoint has stalled it."""
     node, admin, failpoint = ctx.nodes[targets.nodes[0]], ctx.admin, lifecycle.fault.kind
     action, nth = lifecycle.fault.parameters["act"], lifecycle.fault.parameters["nth"]
     poll_numbers = itertools.count()
-    # The failpoint may have fired during an earlier fault, so only firings beyond this count are new.
+    # This is how often the failpoint had already fired during earlier faults.
     firings_before = 0
     has_stalled = False
 
@@ -85,7 +86,8 @@ def _run_real_failpoint(lifecycle: FaultLifecycle, ctx: FaultContext, targets: F
         return {"sprung": failpoint} if has_stalled else None
 
     def disarm_failpoint() -> None:
-        # Only a restart clears an armed failpoint. It is not needed after a stall, since a failpoint fires only once.
+        # Restart the node, which is the only way to disarm a failpoint. If the failpoint has already fired and only
+        # stalled the node, no restart is needed, because it fires only once.
         if not has_stalled:
             with node.kill_then_restart():
                 node.forbid_exit(lifecycle.fault.id)
@@ -101,7 +103,7 @@ def _run_real_failpoint(lifecycle: FaultLifecycle, ctx: FaultContext, targets: F
 
 
 def _provoke_rare_failpoint(ctx: FaultContext, node: str, failpoint: str) -> None:
-    """Triggers an election or a snapshot, so that the node reaches a failpoint in that code."""
+    """Triggers an election if the failpoint is in the voting code, or a snapshot if it is in the snapshot code."""
     if failpoint == BEFORE_VOTE and (leader := ctx.admin.find_leader()):
         ctx.admin.transfer_leadership(leader[0], "")
     elif failpoint in SNAPSHOT_FAILPOINTS:

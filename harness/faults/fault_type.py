@@ -61,7 +61,7 @@ class FaultTimeRanges(msgspec.Struct, frozen=True):
     gap_seconds: tuple[float, float]
     first_delay_seconds: float = 0.0
     max_first_delay_share: float = 0.0
-    # If this range is set, it replaces `gap_seconds` outside the simulator.
+    # On real nodes, this (minimum, maximum) gap between two faults is used instead of `gap_seconds`, if it is set.
     gap_seconds_on_real_nodes: tuple[float, float] | None = None
 
 
@@ -70,30 +70,31 @@ def _use_variant_as_target(variant: str, _rng: Random, _number: int) -> SampledF
 
 
 class SchedulePolicy(msgspec.Struct, frozen=True):
-    """Says how a schedule generates the faults of one type.
+    """Holds the rules for scheduling the faults of one type: their timing, and which variants to run.
 
-    A variant is the part after the colon in a name such as `kill:leader`. A schedule samples variants without
-    replacement, so that even a short run includes most of them.
+    A variant is a form of the fault, such as the `leader` in `kill:leader`. Variants are drawn without replacement, so
+    that even a short run includes most of them.
     """
 
     timing: FaultTimeRanges
     variants: tuple[str, ...]
-    # `sample_variant` chooses the targets and parameters of one fault.
-    # Its arguments are a variant such as "leader", a random generator, and the fault's 1-based number within its type.
+    # `sample_variant(variant, rng, number)` chooses the targets and parameters of one fault. For example, if the second
+    # kill of a run is `kill:leader`, then `variant` is "leader" and `number` is 2.
     sample_variant: Callable[[str, Random, int], SampledFault] = _use_variant_as_target
-    # Every schedule starts with these variants, so that even the shortest run includes them.
+    # These forms of the fault, such as the `leader` of `kill:leader`, run first, so that even a short run includes
+    # them.
     opening_variants: tuple[str, ...] = ("leader",)
     # This variant is used when a run needs a fault that affects the leader.
     leader_variant: str = "leader"
-    # These variants appear only in long runs, after the schedule has used each entry of `variants` once.
+    # These extra forms of the fault appear only in long runs, after every entry of `variants` has run once.
     long_run_variants: tuple[str, ...] = ()
     # Opt-in variants run only if the user names them, because some correct stores do not survive them.
     opt_in_variants: tuple[str, ...] = ()
 
     def draw_round(self, rng: Random, *, is_first_round: bool) -> list[str]:
-        """Returns the order in which to run the variants next, such as `halves` and `isolate-leader` for partitions.
+        """Returns the next faults of this type to run, such as `halves` and `isolate-leader` for partitions.
 
-        The order is random, except that a run begins with the fixed `opening_variants`.
+        The order is random, except that the first list of a run begins with `opening_variants`.
         """
         if is_first_round:
             opening, variants = self.opening_variants, list(self.variants)
@@ -105,7 +106,8 @@ class SchedulePolicy(msgspec.Struct, frozen=True):
         if opening:
             return [*opening, *variants]
         if {"leaders-apart", "isolate-leader"} <= set(variants):
-            # `leaders-apart` cuts an old leader off from the new one, so `isolate-leader` must first cause a failover.
+            # `leaders-apart` cuts the link between the old and the new leader, so it needs a recent failover. Put it
+            # right after `isolate-leader`, which causes one.
             variants.remove("leaders-apart")
             variants.insert(variants.index("isolate-leader") + 1, "leaders-apart")
         return variants
@@ -113,7 +115,7 @@ class SchedulePolicy(msgspec.Struct, frozen=True):
     def build_fault(
         self, fault_type: str, number: int, variant: str, order: tuple[str, ...], rng: Random, at_ns: int, until_ns: int
     ) -> Fault:
-        """Samples a fault of the given variant. `order` lists all nodes in random order."""
+        """Builds one fault, such as `kill:leader`, with random parameters. `order` lists all nodes in random order."""
         kind, targets, parameters = self.sample_variant(variant, rng, number)
         if len(order) == 1 and targets == ("followers",):
             # A one-node cluster has no followers, so the fault targets the only node instead of doing nothing.
@@ -162,15 +164,16 @@ class RealImplementation(msgspec.Struct, frozen=True):
     can_target: Callable[[ClusterNode], bool] | None = None
     # The store's adapter must implement these methods for local and Docker clusters.
     adapter_methods: frozenset[str] = frozenset()
-    # For clusters that the user runs on other machines, the adapter must implement these methods.
-    # If `external_methods` is None, the fault is not available on clusters that the user runs.
+    # To run this fault on an existing cluster that the user manages, the adapter must implement the methods named here.
+    # None means that the fault is not available on such clusters.
     external_methods: frozenset[str] | None = None
 
 
 class SimulatedImplementation(msgspec.Struct, frozen=True):
     """Says how a fault is injected into simulated nodes, and how it is healed.
 
-    `heal` returns the evidence. The fault took effect if at least one of its values is truthy.
+    `heal` returns a dict of observations, such as {"killed": ["n1"]}. The fault counts as having taken effect if any
+    value in the dict is truthy.
     """
 
     inject: Callable[[SimulatedFaultContext, SimulatedFault], None]
@@ -204,9 +207,8 @@ class FaultType(msgspec.Struct, frozen=True, kw_only=True):
     needs_other_nodes: bool = False
     # If `sequential` is set, the cluster must recover from one fault of this type before the next one starts.
     sequential: bool = False
-    # If `exclusive` is set, a fault of this type never overlaps any other fault on real nodes.
-    # This is for scripted faults such as `crash`, which take nodes down and wait for the other nodes to react.
-    # A scripted fault ends when its last step is done, whatever end time the schedule has planned for it.
+    # If `exclusive` is set, a fault of this type never overlaps any other fault on real nodes. This is for faults with
+    # several steps, such as `crash`. Such a fault ends when its last step is done, not at its planned time.
     exclusive: bool = False
     # `to_real_fault` translates a simulated fault, so that a failure from the simulator can be tried on real nodes.
     to_real_fault: RealFaultTranslator = lambda fault: (fault, None)

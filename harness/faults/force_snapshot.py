@@ -39,7 +39,10 @@ def _snapshot_unsupported_reason(ctx: FaultContext) -> str | None:
 
 
 def _has_new_snapshot(position: LogPosition, initial: LogPosition) -> bool:
-    """Returns whether the node has a new snapshot that includes everything it had applied at position `initial`."""
+    """Returns whether the node has taken a snapshot that covers all entries it had applied when the fault began.
+
+    `initial` holds the node's log indexes from the beginning of the fault, and `position` holds the current ones.
+    """
     return position["snapshot"] > initial["snapshot"] and position["snapshot"] >= initial["applied"]
 
 
@@ -59,7 +62,7 @@ def _run_real_snapshot(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fa
         pending = [node for node in sorted(positions) if node not in finished]
         for node in pending:
             ctx.admin.take_snapshot(node)
-        # A node that has applied nothing since its last snapshot cannot take another, so it is not waited for.
+        # Do not wait for a node that has applied nothing since its last snapshot, because it cannot take a newer one.
         idle = [node for node in pending if positions[node]["snapshot"] == positions[node]["applied"]]
         if not finished or len(finished) + len(idle) < len(targets.nodes):
             return None

@@ -1,10 +1,12 @@
 """Stops nodes with SIGTERM, as a service manager or a deployment does, and later restarts them on the same disk.
 
-This tests the store's shutdown code, which a kill never runs: it may drain requests, flush buffers or hand over the
-leadership. A node that has not exited after the grace period gets SIGKILL, and the evidence says so. The parameter
-`grace_ns` replaces the default grace period. Several nodes get the signal at the same time.
+This tests the store's shutdown code, which may drain requests, flush buffers or hand over the leadership. A SIGKILL
+never runs that code.
 
-A simulated node has no shutdown code, so it exits at once, between two steps.
+All target nodes get SIGTERM at the same time. A node that has not exited after a grace period gets SIGKILL, which is
+recorded. The parameter `grace_ns` overrides the default grace period.
+
+A simulated node has no shutdown code, so it exits at once.
 """
 
 from __future__ import annotations
@@ -56,10 +58,10 @@ def _stop_and_restart_nodes(lifecycle: FaultLifecycle, ctx: FaultContext, target
 
 
 def _signal_once_serving(lifecycle: FaultLifecycle, nodes: Sequence[ClusterNode], pids: dict[str, int]) -> None:
-    """Sends SIGTERM to the nodes, and records their process ids in `pids`. Raises `TargetsDownError`.
+    """Sends SIGTERM to the nodes that are serving, and records their process ids in `pids`.
 
-    Nodes that are still starting are left out, since they may have no signal handler yet. If that leaves no node, this
-    function waits for the first one that serves.
+    Nodes that are still starting are skipped, since they may have no signal handler yet. If no node is serving, this
+    waits for one, and raises `TargetsDownError` after a timeout.
     """
 
     def signal_serving_nodes() -> bool:

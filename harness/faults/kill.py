@@ -1,11 +1,10 @@
 """Kills nodes with SIGKILL, and later restarts them on the same disk.
 
-The variants target `one` node, the `leader`, the `followers` (which leaves the leader without a majority), a
-`minority`, a `majority`, or `all` nodes. Several nodes die one after the other within a few tens of milliseconds, with
-the leader last, as they would when a rack loses power. Data that was written but not synced survives a kill.
+The target is `one` node, the `leader`, the `followers`, a `minority`, a `majority`, or `all` nodes. Several nodes are
+killed a few tens of milliseconds apart, with the leader last. Data that was written but not synced survives a kill.
 
-In the simulator, a process can also die in the middle of a Raft step. The parameter `effects` says at which of the
-step's effects it dies.
+The simulator can also kill a node between two of its actions, such as writing an entry and sending a message. With the
+parameter `effects` set to 3, for example, the node dies at its third action from now.
 """
 
 from __future__ import annotations
@@ -58,10 +57,10 @@ def kill_and_restart_nodes(
     mechanism: str = "SIGKILL",
     while_down: Callable[[Collection[str]], Evidence] = lambda _nodes: {},
 ) -> None:
-    """Kills the target nodes, and restarts them when the fault is healed.
+    """Kills the target nodes, and restarts them when the fault ends.
 
-    `while_down` is called with the nodes that have exited, and returns additional evidence. Exit statuses and closed
-    ports show that the kill took effect. New processes that accept connections show the recovery.
+    The kill is confirmed by exit statuses and closed ports, and the recovery by new processes that accept connections.
+    `while_down` is called with the nodes that have exited. Its result is added to the fault's report.
     """
     nodes = [ctx.nodes[name] for name in targets.nodes]
     killed_pids: dict[str, int] = {}
@@ -79,7 +78,8 @@ def kill_and_restart_nodes(
             [name for name, status in statuses.items() if status is not None and name not in survivors]
         )
         were_down = sorted(node.name for node in nodes if node.name not in killed_pids)
-        # A node whose exit status is not SIGKILL has crashed by itself, unless another fault explains the exit.
+        # These nodes were just sent SIGKILL. Any other exit status means that the node had already crashed, which is a
+        # failure unless another fault caused it.
         crashed = {name for name, status in statuses.items() if status not in {SIGKILL_EXIT_STATUS, None}} - excused
         if not were_down and not survivors and not crashed and None not in statuses.values():
             descriptions = {name: _describe_exit_status(status) for name, status in statuses.items()}
@@ -99,19 +99,18 @@ def kill_and_restart_nodes(
 def _kill_once_running(
     lifecycle: FaultLifecycle, nodes: Sequence[ClusterNode], killed_pids: dict[str, int]
 ) -> set[str]:
-    """Kills the nodes, and records their process ids in `killed_pids`. Waits for any node that is down to run again.
+    """Kills the nodes, and records their process ids in `killed_pids`.
 
-    Without that wait, the exit status left by an earlier kill would be mistaken for proof that this kill worked.
+    If a node is down, this waits until it runs again. Otherwise the exit status of an earlier kill could be mistaken
+    for proof that this kill worked. Raises `TargetsDownError` if no node could be killed.
 
-    Returns the nodes on which another fault, such as a disk error, was active. Those may have exited by themselves
-    without being buggy. They are noted at the time of the kill, because the other fault may end at any moment.
-
-    Raises `TargetsDownError` if no node could be killed.
+    Returns the killed nodes that were allowed to exit anyway, because of another fault such as a disk error.
     """
     excused: set[str] = set()
 
     def kill_running_nodes() -> bool:
         for node in nodes:
+            # Read this before the kill as well as after it, because the other fault may end at any moment.
             was_allowed_to_exit = node.may_exit
             if node.name in killed_pids or not (pid := node.kill_if_running()):
                 continue
@@ -138,7 +137,8 @@ def _describe_exit_status(status: int | None) -> str:
 def await_new_processes(lifecycle: FaultLifecycle, killed: Sequence[ClusterNode], old_pids: dict[str, int]) -> None:
     """Reports the end of the fault, and waits until each killed node has restarted and accepted a connection."""
     new_pids = {node.name: node.pid for node in killed}
-    # A node that has served once counts as recovered, because the next fault may kill it again at any time.
+    # Remember each node that has served since its restart. The nodes may never all be up at the same moment, because
+    # the next fault can kill one of them again.
     serving_pids: dict[str, int] = {}
 
     def probe_all_restarted() -> Evidence | None:
@@ -157,8 +157,8 @@ def await_new_processes(lifecycle: FaultLifecycle, killed: Sequence[ClusterNode]
 
 def kill_nodes_and_report_step(lifecycle: FaultLifecycle, nodes: Sequence[ClusterNode]) -> list[ClusterNode]:
     """Kills nodes for a multi-step fault, and logs the kill. Returns the nodes that the caller must restart."""
-    # A node that has exited unexpectedly is restarted by the cluster's supervisor, and not by the script.
-    # A node that has exited because of an injected fault, such as a disk error, must be restarted by the caller.
+    # Include nodes that are already down because of another fault, such as a disk error. Leave out nodes that have
+    # exited unexpectedly, because the cluster restarts those automatically.
     killed = [node for node in nodes if node.kill_if_running() or node.may_exit]
     for node in killed:
         node.mark_down()
@@ -167,7 +167,7 @@ def kill_nodes_and_report_step(lifecycle: FaultLifecycle, nodes: Sequence[Cluste
 
 
 def await_exit_of_killed_nodes(ctx: FaultContext, killed_nodes: Sequence[ClusterNode]) -> None:
-    """Waits until the nodes have exited, and reports those that crashed just before the signal."""
+    """Waits until the killed nodes have exited, and reports any that had crashed before SIGKILL reached them."""
     for node in killed_nodes:
         if node.await_exit() not in {SIGKILL_EXIT_STATUS, None} and not node.may_exit:
             ctx.on_unexpected_exit(node)
@@ -201,7 +201,8 @@ def _kill_now_or_mid_step(ctx: SimulatedFaultContext, active_fault: SimulatedFau
     host = ctx.hosts[node]
     effects = active_fault.fault.parameters.get("effects", 0)
     if host.up and effects:
-        # A node has only one countdown to a crash. If another fault has set it already, the earlier crash wins.
+        # The node is set to die after a number of further actions. It has only one such counter, so if two faults set
+        # the counter, the earlier death applies.
         if host.effects_until_crash < 0 or effects <= host.effects_until_crash:
             host.effects_until_crash = effects - 1
             ctx.pending_crashes[node] = active_fault
@@ -212,7 +213,7 @@ def _kill_now_or_mid_step(ctx: SimulatedFaultContext, active_fault: SimulatedFau
 
 
 def kill_node_within_raft_step(ctx: SimulatedFaultContext, node: str) -> None:
-    """Kills a simulated node in the middle of a Raft step, when the countdown to its planned crash has run out."""
+    """Carries out a kill that a fault had scheduled for one of the simulated node's actions, such as a send."""
     _kill_and_record_node(ctx, ctx.pending_crashes.pop(node), node)
 
 

@@ -1,8 +1,10 @@
-"""Keeps the faults that destroy stored data, `rot` and `replace`, on one node of each role once a file is damaged.
+"""Makes sure that only one node loses data in a run, once a fault has damaged a file.
 
-The limit is one node rather than any minority, because a store may keep fewer copies than it has nodes: two nodes out
-of five can hold two copies out of three. The limit lasts for the whole run, because nothing shows from outside whether
-a store has repaired a damaged copy.
+After a node's file has been damaged, the faults `rot` and `replace` may hit only that same node. If the store has
+several roles (groups of nodes), the limit applies to each role separately.
+
+Even a minority of two nodes could be too many, because a store may keep only three copies on five nodes. The limit
+lasts for the whole run, because the harness cannot see whether the store has repaired the damage.
 """
 
 from __future__ import annotations
@@ -17,17 +19,20 @@ ONLY_ONE_DAMAGED_NODE = "files of another node were damaged before, and only one
 
 
 def select_node_to_lose_data(lifecycle: FaultLifecycle, ctx: FaultContext, target: str) -> ClusterNode | None:
-    """Returns the target, or else the node of its role that was damaged before and so takes its place.
+    """Returns the node whose data a fault may destroy. Normally this is `target`.
 
-    Returns None if the user has named the target, so that no other node can take its place. The caller must hold the
-    lock on membership changes.
+    Only one node of a group (role) may lose data. So if another node was damaged before, that node is returned instead.
+    If the user asked for `target` by name, no substitute is allowed, and the result is None.
+
+    The caller must hold the lock on membership changes.
     """
     role_nodes = [node for name, node in ctx.nodes.items() if name in ctx.topology.role_of(target).nodes]
     damaged_node = next((node for node in role_nodes if node.was_damaged), None)
     if damaged_node is None or damaged_node.name == target:
         return ctx.nodes[target]
     fault = lifecycle.fault
-    # A fault that is aimed at a role names a node too, but the schedule has chosen that node at random.
+    # Find out whether the user chose this node. If the user named only a role, as in `rot:db`, the node was picked at
+    # random, and another node may take its place.
     aim = fault.parameters.get(VARIANT_PARAMETER, "").partition(":")[0]
     if target in fault.targets and aim != fault.parameters.get(ROLE_PARAMETER):
         return None

@@ -57,7 +57,8 @@ MEMBERSHIP_METHODS = frozenset({"cluster_members", "change_members"})
 MEMBERSHIP_CONTRACT = (
     "after change_members, cluster_members must return the new members as settled, with a higher index"
 )
-# Passing this to a wait for a newer configuration accepts any configuration, since every real index is higher.
+# A membership change normally waits for a configuration with a higher log index than the old one. With this value as
+# the old index, any configuration is new enough.
 ANY_CONFIGURATION_INDEX = -1
 
 
@@ -84,7 +85,10 @@ def lock_membership_and_restore_on_exit(lifecycle: FaultLifecycle, admin: Cluste
 
 
 def _run_real_membership_change(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
-    """Changes the membership until the fault is healed. The evidence is a newer committed configuration."""
+    """Changes the cluster's membership, and restores it when the fault ends.
+
+    The fault counts as having taken effect once the cluster has committed the new configuration.
+    """
     admin, fault = ctx.admin, lifecycle.fault
     voters = tuple(fault.parameters.get("voters", [node for node in admin.nodes if node not in targets.nodes]))
     learners = tuple(fault.parameters.get("learners", ()))
@@ -148,13 +152,14 @@ def _inject_simulated_membership_change(ctx: SimulatedFaultContext, active: Simu
         return
     for host in ctx.hosts.values():
         for _ in range(parameters.get("times", 1)):
-            # A request can trigger a planned crash of the leader, so the node is checked again before each request.
+            # Check the leadership before every request, because the previous request may have set off a fault that
+            # crashed this node.
             if is_leader(host):
                 request_membership_change(ctx, host, _select_new_voters(host, active), parameters.get("learners", ()))
 
 
 def _remove_next_simulated_node(ctx: SimulatedFaultContext, fault_and_count: tuple[SimulatedFault, int]) -> None:
-    """Shrinks the cluster by one more node, and schedules the next removal. `count` nodes are then gone in total."""
+    """Asks the leader to drop the fault's first `count` target nodes, and schedules the removal of the next one."""
     active, count = fault_and_count
     if active.is_healed or count > len(active.nodes):
         return
@@ -166,7 +171,10 @@ def _remove_next_simulated_node(ctx: SimulatedFaultContext, fault_and_count: tup
 
 
 def _select_new_voters(leader: SimulatedHost, active: SimulatedFault) -> list[str]:
-    """Returns the voters that the fault names, or else the leader's current voters without the target nodes."""
+    """Returns the voters after the membership change.
+
+    The fault's parameter `voters` may list them. By default, they are the current voters without the target nodes.
+    """
     parameters = active.fault.parameters
     if "voters" in parameters:
         return list(parameters["voters"])
@@ -174,7 +182,10 @@ def _select_new_voters(leader: SimulatedHost, active: SimulatedFault) -> list[st
 
 
 def _heal_simulated_membership_change(ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
-    """Starts to add all nodes back, and returns by how much the configuration index has grown during the fault."""
+    """Starts to add all nodes back to the cluster.
+
+    Returns the increase in the configuration's log index. A value above 0 shows that the membership really changed.
+    """
     active.is_healed = True
     schedule_membership_restore(ctx)
     return {"configurations": max(0, latest_configuration_index(ctx) - active.saved_state["index_before"])}

@@ -85,7 +85,7 @@ class _DelayProber:
         return {"still_slow": self._list_unconfirmed_pairs()}
 
     def accept_if_only_down_endpoints_remain(self) -> Evidence | None:
-        """Confirms that the delay is gone, without requiring a measurement on links to nodes that are down.
+        """Confirms that the links are fast again after a delay fault. Ignores links to nodes that are down.
 
         Returns the measurements, or None if a link between running nodes is still slow.
         """
@@ -121,7 +121,7 @@ def _median_latency_ms(latencies_ms: LatenciesMs) -> float | None:
 
 
 def _run_real_delay(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
-    """Delays the links until the fault is healed. The latencies of probes are the evidence."""
+    """Delays the links until the fault ends, and confirms the delay by measuring the latency of test packets."""
     fault, network = lifecycle.fault, ctx.partitions.network
     delay_ms, jitter_ms = float(fault.parameters["delay_ms"]), float(fault.parameters["jitter_ms"])
     pairs = ctx.partitions.edges_to_address_pairs(targets.edges)

@@ -41,7 +41,10 @@ OOM_KILL_DELAY_SECONDS = 0.5
 
 
 def _memory_fault_unsupported_reason(ctx: FaultContext) -> str | None:
-    """Sets each node's memory limits to their current values, which raises `HostError` if that is not permitted."""
+    """Returns why the nodes' memory cannot be limited here, or None if it can.
+
+    As a test, it sets each node's limits to their current values. That raises `HostError` if it is not permitted.
+    """
     for node in ctx.nodes.values():
         if not node.is_serving:
             continue
@@ -52,8 +55,8 @@ def _memory_fault_unsupported_reason(ctx: FaultContext) -> str | None:
 
 
 def restart_if_exited(node: ClusterNode, fault_id: str) -> None:
-    # This call tests for an exit and marks the node as down atomically, so no other fault can restart it in between.
-    # Otherwise the node could be started twice, and the failure of the second process would be blamed on the store.
+    # Test for an exit and mark the node as down in one atomic step. If another fault restarted the node between those
+    # two, `start` below would launch a second copy, whose failure would be blamed on the store.
     node.claim_unexpected_exit()
     node.forbid_exit(fault_id)
     node.start()
@@ -111,7 +114,8 @@ def _run_real_out_of_memory(lifecycle: FaultLifecycle, ctx: FaultContext, target
 def _restore_memory_limits(node: ClusterNode, original_limits_by_pid: Mapping[int, MemoryLimits]) -> None:
     if not original_limits_by_pid:
         return
-    # A process that started during the fault may have inherited the low limit. It gets another one's original limits.
+    # A process that started during the fault may have inherited the low limit, and has no saved limits of its own. It
+    # gets the limits that were saved for the first process.
     default_limits = next(iter(original_limits_by_pid.values()))
     for pid in node.runtime.process_ids():
         if address_space_bytes(pid):

@@ -3,12 +3,13 @@
 | kind | what happens | effect on a TCP connection |
 |---|---|---|
 | `loss`, `burst-loss` | packets are lost, singly or in bursts | delays, because the kernel retransmits |
-| `duplicate`, `reorder` | packets arrive twice, or after later ones | only the time that this costs |
+| `duplicate`, `reorder` | packets arrive twice, or out of order | at most delays, because TCP repairs both |
 | `corrupt` | a byte changes, so the checksum fails and the packet is dropped | delays |
 | `bandwidth` | a link carries a limited number of bytes per second | delays, and timeouts under heavy traffic |
-| `packets` | simulated chaos combines several of these | |
+| `packets` | a mix of loss, duplication and reordering, from the simulator's `--faults chaos` | delays |
 
-A simulated link can also model datagrams. On such a link, the node's own messages are lost, duplicated and reordered.
+The simulator can also model links that behave like UDP. There, the nodes themselves see lost, duplicated and reordered
+messages.
 """
 
 from __future__ import annotations
@@ -103,7 +104,8 @@ def add_impairment_or_roll_back(network: Network, pairs: Sequence[AddressPair], 
     try:
         network.add_impairment(pairs, impairment)
     except HostError:
-        # A request that timed out may still have been applied, so the impairment is removed to be safe.
+        # The network may have applied the impairment although the call failed, for example with a timeout. So remove
+        # the impairment to be safe.
         with suppress(HostError):
             network.remove_impairment(pairs, impairment)
         raise
@@ -168,7 +170,7 @@ def _send_probe_bursts(ctx: FaultContext, pairs: Sequence[AddressPair]) -> tuple
     arrivals_by_pair = get_network_with_packet_faults(ctx).send_probe_burst(
         unblocked, PROBES_PER_BURST, BURST_TIMEOUT_SECONDS
     )
-    # Pairs that another fault has partitioned meanwhile are dropped, since that would explain their lost probes.
+    # Ignore links that another fault has partitioned during the test, because they lose their probes anyway.
     still_unblocked = ctx.partitions.filter_unpartitioned(unblocked)
     counts, dead_pairs = ProbeCounts(), []
     for pair, arrivals in arrivals_by_pair.items():
@@ -208,7 +210,10 @@ def _run_real_impairment(lifecycle: FaultLifecycle, ctx: FaultContext, targets: 
 
 
 def _adjust_link_impairment(link: SimulatedLink, fault: Fault, sign: int) -> None:
-    """Adds (1) or removes (-1) the fault's impairment on a simulated link. Corrupt packets count as lost."""
+    """Adds the fault's loss and delay to a simulated link if `sign` is 1, or removes them if it is -1.
+
+    Duplication and reordering are handled in the same way. Corrupt packets count as lost.
+    """
     parameters = fault.parameters
     link.adjust_impairments(
         loss=sign * (float(parameters.get("loss", 0.0)) + float(parameters.get("corrupt", 0.0))),
@@ -229,8 +234,8 @@ def _bandwidth_delay_ns(fault: Fault) -> int:
 
 def _count_affected_messages(active_fault: SimulatedFault) -> int:
     """Returns how many messages on the fault's links have been affected by this kind of impairment so far."""
-    # Delays and bandwidth limits affect every message, so all messages are counted.
-    # Simulated streams drop duplicates as TCP does, so duplicates cannot be counted. All messages count instead.
+    # Delays and bandwidth limits affect every message, so count all messages on the links. Do the same for duplication,
+    # because a simulated TCP link discards duplicates, which leaves none to count.
     if active_fault.fault.family == "delay" or active_fault.fault.kind in {"bandwidth", "duplicate"}:
         return sum(link.impaired_path_count for link in active_fault.links)
     return sum(link.disturbed_count for link in active_fault.links)
@@ -252,14 +257,16 @@ def heal_simulated_impairment(_ctx: SimulatedFaultContext, active_fault: Simulat
 
 def _sample_impairment_variant(kind: str, rng: Random, number: int) -> SampledFault:
     target = "leader" if number == 1 else rng.choice(("leader", "one", "all"))
-    # Parameters are drawn for all kinds, although one is used. Fewer draws would change what existing seeds generate.
+    # Random values are drawn for every entry of this table, although only the entry for `kind` is used. Drawing fewer
+    # would change the faults that existing seeds generate.
     parameters_by_kind: dict[str, dict[str, float]] = {
         "loss": {"loss": rng.uniform(0.05, 0.3)},
         "burst-loss": {"loss": rng.uniform(0.05, 0.2), "burst": rng.randint(3, 10)},
         "duplicate": {"double": rng.uniform(0.1, 0.5)},
         "reorder": {"late": rng.uniform(0.05, 0.3)},
         "corrupt": {"corrupt": rng.uniform(0.02, 0.1)},
-        # The probes that verify the fault need twice the higher of these rates, so both limits delay them measurably.
+        # The rates are in bytes per second. The test packets that confirm the fault are sent at twice the higher rate,
+        # so they queue up measurably under either limit.
         "bandwidth": {"rate": rng.choice((30_000, 60_000))},
     }
     parameters = {name: round(value, 3) for name, value in parameters_by_kind[kind].items()}

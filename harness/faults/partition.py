@@ -2,18 +2,15 @@
 
 Each client belongs to one node, and is on that node's side of the partition. The kind decides which links are blocked:
 
-- `halves` separates a majority from a minority. The leader is usually in the minority, because a partition without it
-  barely affects the cluster.
+- `halves` separates a majority from a minority. The leader is usually in the minority, to force an election.
 - `isolate-one` and `isolate-leader` cut one node off from all others.
-- `majority-ring` lets every node receive from a majority, but no two nodes from the same one.
-- `bridge` makes two halves that only one node connects. The bridge is never the leader, which could otherwise still
-  reach every node.
+- `majority-ring` lets every node receive from a majority, but each node from a different majority.
+- `bridge` makes two halves that only one node connects. That node is never the leader.
 - `one-way` blocks either all incoming or all outgoing traffic of one node.
-- `leaders-apart` blocks only the link between the leader and its predecessor, as in Cloudflare's outage of November
-  2020. In a schedule it directly follows the isolation of a leader, so the deposed leader rejoins every node except
-  the one that would be the first to announce the new term.
-- `isolate` cuts the target nodes, as a group, off from all others. Simulated chaos and aimed faults generate it.
-- `between` cuts the target nodes off from the other nodes in the fault's `order`, as `partition:app/cache` does.
+- `leaders-apart` blocks only the link between the old and the new leader, as in Cloudflare's outage of November 2020.
+  It is scheduled right after `isolate-leader`, so the old leader returns but cannot hear its successor.
+- `isolate` cuts the target nodes, as a group, off from all others.
+- `between` separates two given groups of nodes, as in `partition:app/cache`.
 
 Longer runs also include these kinds:
 
@@ -121,7 +118,8 @@ def _select_blocked_edges(fault: Fault, leader: str, order: Sequence[str], previ
                 previous_leader = next(node for node in order if node != leader)
             return edges_between([leader], [previous_leader])
         case "bridge":
-            # The middle node of the list is the bridge, which stays connected to both sides.
+            # The middle node of the list is the bridge, which stays connected to both sides. It must not be the
+            # leader, because the leader could then still reach every node.
             if order[half] == leader:
                 order = _swap_node_to_index(order, leader, 0)
             return edges_between(order[:half], order[half + 1 :])
@@ -166,7 +164,7 @@ def network_unsupported_reason(ctx: FaultContext) -> str | None:
 
 
 def partition_unsupported_reason(ctx: FaultContext) -> str | None:
-    """Blocks one link for a moment, and returns why that does not work, or None if it does."""
+    """Returns why this cluster cannot be partitioned, or None if it can. Tests that by briefly blocking one link."""
     return network_unsupported_reason(ctx) or ctx.partitions.check_partition_support()
 
 
@@ -176,7 +174,7 @@ def select_initially_reachable_pairs(partitions: PartitionTracker, pairs: Sequen
 
 
 def _run_real_partition(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
-    """Installs the partition until the fault is healed. Lost probes and the kernel's drop counters are the evidence."""
+    """Partitions the network until the fault ends, and uses test packets to confirm that the links are blocked."""
     partitions = ctx.partitions
     pairs = partitions.edges_to_address_pairs(targets.edges, clients_only=lifecycle.fault.kind == "clients-cut")
     probed_pairs = select_initially_reachable_pairs(partitions, pairs)
@@ -223,10 +221,10 @@ def _flap_real_partition(
 def _probe_links_blocked(
     partitions: PartitionTracker, edges: Sequence[Edge], probed_pairs: Sequence[AddressPair]
 ) -> Evidence | None:
-    """Confirms that a partition works by sending test packets across it. Returns the results, or None if it does not.
+    """Sends test packets across a partition. Returns the results if the links are blocked, and otherwise None.
 
-    No test packet may arrive. If the kernel counts dropped packets, it must also have dropped some. A one-way partition
-    is also tested in its open direction, to show that test packets can get through at all.
+    The links count as blocked if no test packet arrives. If the kernel counts dropped packets, that count must also be
+    above 0. A one-way partition is tested in its open direction too, to show that test packets can get through at all.
     """
     network = partitions.network
     reverse_pairs = select_initially_reachable_pairs(
@@ -291,10 +289,10 @@ def _await_links_restored(
 
 
 def inject_simulated_partition(ctx: SimulatedFaultContext, active_fault: SimulatedFault) -> None:
-    """Blocks the fault's links.
+    """Blocks the fault's links in the simulator.
 
-    With the parameter `hold`, messages are kept and delivered at the heal. Otherwise they wait or are lost, depending
-    on whether a link models a stream or datagrams.
+    A TCP-like link delivers the blocked messages after the partition, and a UDP-like link loses them. With the
+    parameter `hold`, both kinds of link keep the messages and deliver them when the partition ends.
     """
     active_fault.saved_state["lost_before"] = sum(link.lost_count for link in active_fault.links)
     for link in active_fault.links:
@@ -429,8 +427,8 @@ PARTITION = FaultType(
     simulated=SimulatedImplementation(inject_simulated_partition, heal_simulated_partition),
     schedule_policy=SchedulePolicy(
         FaultTimeRanges(duration_seconds=(2.2, 3.2), gap_seconds=(0.9, 1.5)),
-        # `isolate-leader` is listed twice, so that one isolation simply heals and the other leads to a second fault.
-        # `leaders-apart` follows one isolation of the leader, and blocks only the link between the old and new leader.
+        # `isolate-leader` is listed twice to test two cases. Once, the old leader rejoins the whole cluster. The other
+        # time, `leaders-apart` follows and keeps the old leader cut off from the new one.
         variants=(*COMMON_PARTITION_KINDS, "isolate-leader"),
         opening_variants=("halves", "isolate-leader", "leaders-apart", "isolate-one", "isolate-leader"),
         sample_variant=_sample_partition_variant,

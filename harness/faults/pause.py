@@ -22,10 +22,10 @@ from splitbrain.harness.util.text import join_with_and
 
 
 def _run_real_pause(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
-    """Stops the target nodes until the fault is healed. The kernel's process state is the evidence.
+    """Pauses the target nodes with SIGSTOP until the fault ends, and checks that the kernel shows them as stopped.
 
-    A node that another fault keeps down is stopped once it runs. A node that is killed while it is stopped restarts as
-    a running process, and is stopped again only if the pause has not taken effect yet.
+    If a target node is down, it is paused as soon as it runs again. But once the pause has been confirmed, no more
+    nodes are paused. So a node that another fault restarts after that point keeps running.
     """
     nodes = [ctx.nodes[name] for name in targets.nodes]
     stopped_pids: dict[str, int] = {}
@@ -82,7 +82,7 @@ def _inject_simulated_pause(ctx: SimulatedFaultContext, active: SimulatedFault) 
 
 def _heal_simulated_pause(ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
     for node, paused_epoch in active.saved_state.items():
-        # `epoch` changes if the node is killed during the pause. Its new process was never paused, so it is skipped.
+        # `epoch` changes if the node is killed during the pause. Its new process is not paused, and needs no resume.
         if ctx.hosts[node].epoch == paused_epoch:
             resume_host(ctx.hosts[node])
     return {"stopped": list(active.saved_state)}

@@ -58,7 +58,10 @@ def describe_power_loss(nodes: Sequence[str]) -> str:
 
 
 def sample_seed_for_surviving_writes(rng: Random) -> int:
-    """Returns the seed that decides which unsynced writes survive a power cut. Half of the time it is 0, for none."""
+    """Returns a random seed that decides which unsynced writes survive a power cut.
+
+    Half of the time the result is 0, which means that no unsynced write survives.
+    """
     return rng.choice((0, rng.randrange(1, MAX_SURVIVAL_SEED)))
 
 
@@ -118,7 +121,8 @@ def _sample_power_cut_for_chaos(rng: Random, node_ids: tuple[str, ...]) -> Sampl
 
 def _translate_power_cut_for_real_nodes(fault: Fault) -> tuple[Fault | None, str | None]:
     if isinstance(fault.at, Trigger):
-        # On real nodes a power cut needs advance notice. A fault that starts at an event has none, so a kill is used.
+        # Before a real power cut, the node's syncs must be tracked for a moment. A fault that must react to an event,
+        # such as an election, has no time for that. So it becomes a plain kill.
         kill = msgspec.structs.replace(copy_fault_without_parameters(fault, "effects"), family="kill", kind="kill")
         return kill, "power failure becomes kill -9: unsynced data survives it"
     if fault.parameters.get("effects"):

@@ -1,9 +1,9 @@
-"""Brings a node into the state in which it is to crash, and afterwards makes the cluster depend on that node.
+"""Brings a node into the state in which it is to crash, and afterwards exposes any damage from the crash.
 
 Such a state is called a phase. Examples are restarting, and catching up with the leader.
 
-Damage to one node stays invisible as long as the other nodes can serve without it. So after the crash, that node has
-to complete a majority or to become the leader.
+Damage to one node stays invisible as long as the other nodes can serve without it. So after the crash, the node is made
+the leader, or other nodes are killed so that no majority exists without it.
 
 Every step only kills, starts or pauses nodes, which a correct store must survive in any order. Every wait has a
 timeout, because a damaged store may never reach the awaited state.
@@ -23,9 +23,9 @@ from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.util.threads import map_in_threads
 
 POLL_INTERVAL_SECONDS = 0.02
-# The cluster counts as serving once it has acknowledged this many more updates.
+# To check that the cluster works between two steps of a crash, the fault waits for this many new updates.
 FEW_UPDATES = 5
-# Once the crashed node has become the leader, it acknowledges this many updates, so that clients see its state.
+# After the crash, the node is made the leader and serves this many updates. That lets clients see any data it has lost.
 UPDATES_AS_LEADER = 25
 # This many updates are enough to trigger a snapshot, if the store's snapshot threshold is set low.
 MANY_UPDATES = 150
@@ -34,7 +34,7 @@ MANY_UPDATES_TIMEOUT_SECONDS = 4.0
 HEALTH_TIMEOUT_SECONDS = 2.0
 # A node counts as healthy once it has not exited for this long, since a crash-looping node may listen briefly.
 MIN_STABLE_SECONDS = 3.0
-# A script waits at most this long for a node to start or for an election to finish.
+# The crash fault waits at most this long for a node to start or for an election to finish.
 STEP_TIMEOUT_SECONDS = 10.0
 
 
@@ -60,16 +60,16 @@ class CrashScript:
     """
 
     def __init__(self, lifecycle: FaultLifecycle, ctx: FaultContext, phase: NodePhase, preferred: str) -> None:
-        """Selects the node to crash: `preferred`, unless the crash is meant for a node in another role."""
+        """Selects the node to crash: `preferred` if possible, or else the leader or a follower, as `phase` requires."""
         self.phase = phase
         self._lifecycle, self._ctx = lifecycle, ctx
         self._ever_killed: dict[str, ClusterNode] = {}
         self._awaiting_start: set[str] = set()
-        # This flag becomes True when a wait for acknowledged updates times out.
+        # This becomes True if the cluster does not acknowledge new updates within a timeout.
         self._has_cluster_stalled = False
         leader = lifecycle.resolved["leader"]
         names = list(dict.fromkeys([preferred, *lifecycle.fault.parameters["order"]]))
-        # The first name is crashed. So the leader is sorted first if a leader is to crash, and last otherwise.
+        # The first node in `names` is the one to crash. Put the leader first if it is to crash, and last otherwise.
         names.sort(key=lambda name: (name == leader) != (phase is NodePhase.LEADER))
         self.victim, *self._others = (ctx.nodes[name] for name in names)
         self._minority_size = len(self._others) // 2
@@ -91,9 +91,10 @@ class CrashScript:
         return not self._ctx.acknowledged_updates() or self.await_updates(1)
 
     def prepare_restart_phase(self) -> None:
-        """Kills the node that is to crash during its restart, and sets up the other nodes for that restart.
+        """Kills the target node, so that it can be crashed during its next start.
 
-        Depending on the phase, the others get far ahead of the node, or need the node for a majority.
+        For `CATCH_UP`, the cluster then commits many updates, so that the node falls far behind. For `QUORUM`, more
+        nodes are killed, so that the cluster has no majority without the target node.
         """
         self.kill_nodes([self.victim])
         if not self._minority_size:
@@ -112,9 +113,9 @@ class CrashScript:
     def start_victim(
         self, unless: Callable[[], bool] = lambda: False, on_listening: Callable[[], None] = lambda: None
     ) -> None:
-        """Starts the node that this fault crashes (the victim), and waits until it listens and the cluster serves.
+        """Starts the target node, and waits until it accepts connections and the cluster acknowledges updates.
 
-        The wait ends early if the victim exits or `unless` returns True.
+        The wait ends early if the node exits, or if the callback `unless` returns True.
         """
         victim = self.victim
         self.start_nodes([victim])
@@ -127,19 +128,22 @@ class CrashScript:
         self.start_victim()
 
     def swap_majority(self) -> None:
-        """Swaps the running nodes so that only the crashed node has the latest updates, which exposes any that it lost.
+        """Brings up a majority that has to rely on the crashed node's data, to expose any updates that it has lost.
 
         For example, n1 and n2 commit updates while n3 is down, and n1 crashes. This method then kills n2, and starts n1
-        and n3. It is used when a node is crashed in `NodePhase.QUORUM`.
+        and n3. If n1 has lost those updates, no running node has them.
         """
         self.kill_nodes(self._others[-self._minority_size :])
         self.start_nodes([self.victim, *self._others[: self._minority_size]])
 
     def promote_victim(self) -> None:
-        """Makes the crashed node the leader, because in many stores clients see only the leader's state.
+        """Makes the crashed node the leader, so that clients can see whether its data is damaged.
 
-        First, a minority is killed so that it misses a few updates. Then another minority, which includes the leader,
-        is paused, and the killed nodes restart. Of the nodes that can now vote, only the crashed node is up to date.
+        In many stores, clients see only the leader's data. For example, suppose that n1 has crashed and n2 leads:
+
+        1. n3 is killed, and misses a few updates.
+        2. n2 is paused, and n3 restarts.
+        3. Only n1 can win the election, because n3's log is behind.
         """
         if not self._minority_size or not self._lifecycle.resolved["leader"] or not self.is_worth_continuing():
             return
@@ -162,7 +166,11 @@ class CrashScript:
         self.await_updates(UPDATES_AS_LEADER)
 
     def is_worth_continuing(self) -> bool:
-        """Returns False if the node to crash has exited by itself, updates have stalled, or the load has ended."""
+        """Returns whether the remaining steps of the crash fault can still test anything.
+
+        They cannot if the target node has exited by itself, the cluster has stopped acknowledging updates, or the
+        clients have finished.
+        """
         has_exited = self.victim.is_down and self.victim.name not in self._awaiting_start
         return not has_exited and not self._has_cluster_stalled and self._ctx.is_under_load()
 

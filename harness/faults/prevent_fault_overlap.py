@@ -1,9 +1,11 @@
-"""Keeps the faults of one type from overlapping when a busy machine takes longer than the schedule expects.
+"""Keeps faults of one type from overlapping when the cluster recovers more slowly than planned.
 
-A killed node usually restarts within a second, but may need ten. If kills followed the clock alone, they would then
-keep the cluster down for good, and the run would test nothing. So a fault of a sequential type waits until the cluster
-has recovered from the previous one, and all later faults of that type shift by the same time. Faults for which no time
-is left are reported as not reached. In the simulator, no fault ever has to wait. This module is pure.
+A killed node usually restarts within a second, but may need ten on a busy machine. If each kill started on time anyway,
+the cluster might never be up, and the run would test nothing.
+
+So for fault types marked `sequential`, each fault waits until the cluster has recovered from the previous one. Later
+faults of that type are postponed by the same time. Faults that no longer fit into the run are reported as not reached.
+This module has no side effects.
 """
 
 from __future__ import annotations
@@ -21,16 +23,16 @@ class FaultSequencer:
     """
 
     def __init__(self) -> None:
-        # A type that is seen for the first time starts with the delay that applies to all types.
+        # This is the time by which all faults have been postponed. A single fault type may be delayed further.
         self._common_delay_ns = 0
         self.delay_ns_by_type: dict[str, int] = defaultdict(lambda: self._common_delay_ns)
         self._unfinished_by_type: dict[str, Fault] = {}
         self._waiting_by_type: dict[str, list[Fault]] = {}
 
     def start_time_or_enqueue(self, fault: Fault, now_ns: int) -> int | None:
-        """Returns when a fault with a fixed start time can start, given how far its type is behind the schedule.
+        """Returns the fault's start time: its planned time, plus the delay that earlier faults have caused.
 
-        If that time has come but the previous fault of the type is unfinished, queues the fault and returns None.
+        If the fault is due but the previous fault of its type is unfinished, queues the fault and returns None.
         `record_progress` returns the queued fault once the previous one has finished.
         """
         assert isinstance(fault.at, int)

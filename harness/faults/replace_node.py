@@ -45,11 +45,9 @@ from splitbrain.harness.sim.env.fault_injection_primitives import (
 
 
 def _run_real_replacement(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
-    """Removes a real node from the cluster, restarts it with an empty data folder, and adds it back at the heal.
+    """Removes a real node from the cluster, wipes its data, and adds it back when the fault ends.
 
-    If the removal is not committed in time, the data is kept and the fault is reported as having had no effect.
-    Otherwise the report shows what happened: the remaining voters, the log index of the configuration that removed the
-    node, and the number of deleted files.
+    If the removal is not committed in time, the data is kept, and the fault is reported as having had no effect.
     """
     admin = ctx.admin
     with lock_membership_and_restore_on_exit(lifecycle, admin):

@@ -51,7 +51,10 @@ CRASH_LOOP_UPTIME_SECONDS = (0.05, 0.6)
 
 
 def _run_real_restarts(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
-    """Restarts nodes until the fault is healed. An exit status and a closed port confirm each kill."""
+    """Kills and restarts nodes repeatedly until the fault ends.
+
+    A kill is counted only if the node's process has exited and its port is closed.
+    """
     fault = lifecycle.fault
     nodes = [ctx.nodes[name] for name in fault.parameters["order"] if name in targets.nodes]
     kill_counts: Counter[str] = Counter()

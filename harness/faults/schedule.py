@@ -1,21 +1,16 @@
-"""Generates a fault schedule from a seed. This module is pure.
+"""Generates a fault schedule from a seed. This module has no side effects.
 
-Independent random faults mostly cancel each other out. A leader that is isolated and then killed at once can do no
-harm, and followers that restart behind a new partition commit nothing. So the schedule follows these rules:
+Purely random faults often cancel each other out. For example, an isolated leader can do no harm if it is killed at
+once. So the schedule follows these rules:
 
-- Each fault type opens with fixed variants that affect the leader. The other variants follow in random order without
-  repetition, so that a short run still includes most of them. If a run is too short even for that, its last variant
-  depends on the seed.
-- Each fault type has its own timeline. Faults of different types may overlap, but faults of one type never do.
-- Some kills wait for a suitable partition, if one starts soon. A kill of most nodes waits for an isolation, so that
-  the isolated node rejoins nodes that know only what is on their disks. A kill of the followers waits for a partition
-  in which all but one of them can reach the leader when they restart.
-- Faults that no consensus protocol survives, such as a lying fsync or a wiped disk under an old node id, are never
-  generated.
+- Each fault type starts with a fixed sequence, usually of faults that hit the leader. Its other forms follow in random
+  order without repetition, so that even a short run includes most of them.
+- Faults of different types may overlap, but faults of one type never do.
+- Some kills are delayed so that they happen during a partition; see `PARTITION_RULE_BY_KILL_VARIANT`.
+- Faults that no consensus protocol survives, such as a lying fsync, are never generated.
 
-A store with several roles gets another kind of schedule: see `schedule_for_roles.py`.
-
-All faults that are generated here start and end at fixed times. `triggers.py` handles faults that follow events.
+All faults here start and end at fixed times. `triggers.py` handles faults that start at an event. A store with several
+roles, such as an app and a cache, uses `schedule_for_roles.py` instead.
 """
 
 from __future__ import annotations
@@ -41,12 +36,13 @@ from splitbrain.harness.util.units import SECOND
 
 
 class KillDuringPartition(msgspec.Struct, frozen=True):
-    """A rule for timing a kill so that it falls into a partition, since only some such combinations expose bugs."""
+    """Says during which kinds of partition a kill should happen, and at what point in the partition."""
 
     partition_kinds: tuple[str, ...]
     # The delay from the start of the partition to the kill is drawn from this (minimum, maximum) range.
     offset_seconds: tuple[float, float]
-    # The partition must last this much longer than the node's downtime. If negative, it may end that much earlier.
+    # The partition must continue for this long after the killed nodes restart. A negative value lets the partition end
+    # that long before the restart.
     partition_margin_seconds: float
     # The next kill starts no sooner than this long after the end of the partition.
     cooldown_seconds: float = 0.0
@@ -54,21 +50,24 @@ class KillDuringPartition(msgspec.Struct, frozen=True):
 
 KILL_DURING_ISOLATION = KillDuringPartition(("halves", "isolate-leader", "isolate-one"), (0.2, 0.5), 0.9, 1.5)
 PARTITION_RULE_BY_KILL_VARIANT = {
+    # Kill most nodes while some are isolated. The isolated nodes then rejoin nodes that know only what is on disk.
     "all": KILL_DURING_ISOLATION,
     "majority": KILL_DURING_ISOLATION,
+    # Kill the followers while a single link is cut. When they restart, all but one of them can reach the leader.
     "followers": KillDuringPartition(("leaders-apart",), (1.3, 1.6), -0.3),
 }
-# A kill may be delayed to coincide with a partition, but by at most this fraction of the time available for faults.
+# A kill may wait for a partition to begin. The wait is at most this fraction of the run's total time for faults.
 MAX_KILL_WAIT_SHARE = 0.25
 
 FIRST_FAULT_JITTER_SECONDS = (0.0, 0.5)
-# Schedules open with fixed faults, so a run whose fault period is below these limits would test nothing else.
-# In such a short run, the seed varies the last (or only) fault of each type, for example which nodes a kill hits.
+# Every schedule begins with the same faults, so a very short run would test the same thing with every seed. If the time
+# for faults is below these limits, the seed therefore chooses the last (or only) fault of each type.
 VARY_LAST_FAULT_BELOW_NS = 9 * SECOND
 VARY_ONLY_FAULT_BELOW_NS = 12 * SECOND
 # Node-killing faults of different types are at least this far apart, so that the cluster can elect a leader.
 GAP_BETWEEN_OUTAGES_NS = SECOND
-# The link between the old and new leader is cut just as the old leader's isolation ends, so the two never talk.
+# These two partitions run without a gap. The first isolates the leader, and the second cuts its link to the new leader.
+# In a gap, the old leader would hear from the new one.
 BACK_TO_BACK_VARIANTS = ["isolate-leader", "leaders-apart"]
 
 
@@ -98,11 +97,11 @@ def generate_schedule(
 ) -> tuple[Fault, ...]:
     """Returns the faults of one run between `start_ns` and `end_ns`, sorted by their start.
 
-    `fault_names` are fault types such as `kill`, variants such as `kill:leader`, or aimed faults such as
-    `kill:cache`. At a `time_scale` of 2, all faults last twice as long and are twice as far apart.
+    `fault_names` come from `--faults`, for example `kill`, `kill:leader` or `kill:cache`. At a `time_scale` of 2, all
+    faults last twice as long and are twice as far apart.
 
-    The schedule depends on the arguments alone. As in FoundationDB's simulator, each fault type has its own named
-    random stream, so that leaving out one type does not change the random choices of the others.
+    The same arguments always give the same schedule. Each fault type has its own random generator, so leaving out one
+    type does not change the random choices of the others.
     """
     if time_scale != 1.0:
         period_ns = round((end_ns - start_ns) / time_scale)
@@ -124,7 +123,8 @@ def generate_schedule(
         faults.extend(_generate_timeline(settings, fault_type, _select_partitions(faults), outages))
     killing_types = [fault_type for fault_type in fault_types if fault_type in NODE_KILLING_TYPES]
     if not set(killing_types) <= {fault.family for fault in faults}:
-        # One node-killing fault type has left no time for another, so all of them are planned again, taking turns.
+        # Several fault types kill nodes, and one of them has used up the time that another needed. Plan all of those
+        # types again, and let them take turns.
         faults = [fault for fault in faults if fault.family not in NODE_KILLING_TYPES]
         faults += _generate_outages_round_robin(settings, killing_types, _select_partitions(faults))
     return tuple(sorted(faults, key=lambda fault: (_start_time_ns(fault), fault.id)))
@@ -260,17 +260,18 @@ def _generate_timeline(
 def _last_variant_of_short_run(
     settings: _ScheduleSettings, policy: SchedulePolicy, number: int, planned_variant: str
 ) -> str | None:
-    """Picks, by seed, what the last fault of a short run does, for example whether a kill hits one node or all.
+    """Chooses the last fault of a short run based on the seed, for example `kill:one` or `kill:all`.
 
-    A short run has time for only a few faults, so this lets different seeds test different variants. Returns None for a
-    long run, which includes enough variants anyway.
+    Runs begin with a fixed sequence of faults, so without this all short runs would test the same ones. Returns None
+    for a long run, which has enough variety anyway.
     """
     seed = settings.seed
     variants = list(dict.fromkeys((*policy.opening_variants, *policy.variants, *policy.long_run_variants)))
     if number > 1 and settings.period_ns < VARY_LAST_FAULT_BELOW_NS:
         return variants[(seed + number - 2) % len(variants)]
     if number == 1 and settings.period_ns < VARY_ONLY_FAULT_BELOW_NS:
-        # Only one fault fits. Two in three seeds use a variant that often finds bugs, and the others try all in turn.
+        # The run has time for only one fault of this type. A third of the seeds hit the leader, and a third keep the
+        # planned fault. The remaining seeds cycle through all forms of the fault.
         candidates = (policy.leader_variant, planned_variant, variants[(seed // 3 + 1) % len(variants)])
         return candidates[seed % 3]
     return None
@@ -284,10 +285,10 @@ def _align_kill_with_partition(
     duration_ns: int,
     partitions: Sequence[Fault],
 ) -> tuple[int, int]:
-    """Delays a kill so that it happens during a partition. Returns its start, and the earliest start of the next kill.
+    """Delays a kill so that it happens during a partition that matches `rule`.
 
-    If no partition fits `rule` for a kill that starts by `latest_ns`, the kill is not delayed, and the result is
-    `(earliest_ns, 0)`.
+    Returns (start of this kill, earliest start of the next kill). The kill is never delayed past `latest_ns`. If no
+    partition fits, the result is `(earliest_ns, 0)`.
     """
     offset_ns = round(rng.uniform(*rule.offset_seconds) * SECOND)
     margin_ns = round(rule.partition_margin_seconds * SECOND)

@@ -1,9 +1,10 @@
-"""Generates the fault schedule of a store with several roles, in which faults take turns. This module is pure.
+"""Generates the fault schedule for a store with several roles, such as an app, a cache and a database.
 
-Replicas of one program survive several faults at once, so `schedule.py` gives each fault type its own timeline. In a
-store with roles, one fault often stops the whole service, as when the only cache is cut off. A second fault would then
-hit nodes that have no work in progress, and would test nothing. So all faults share one timeline here. Most of them hit
-a store that has had time to serve again, and only some start during the previous fault.
+In such a store, one fault often stops the whole service, as when the only cache is cut off. A second fault would then
+hit idle nodes and test nothing. So here the faults mostly run one after another, with a pause for recovery. Only a few
+start during the previous fault.
+
+For a store of identical replicas, `schedule.py` lets faults of different types overlap freely.
 """
 
 from __future__ import annotations
@@ -30,7 +31,8 @@ def generate_alternating_faults(
     faults: list[Fault] = []
     count_by_type: Counter[str] = Counter()
     all_healed_ns = start_ns
-    # This is the type and the start of the previous fault, unless that fault already overlaps another one.
+    # This holds the type and start time of the previous fault, which the next fault may overlap. It is None after two
+    # faults have overlapped, so that a third one cannot join them.
     previous: tuple[str, int] | None = None
     for fault_type, variant in _draw_variants(policies, rng):
         if previous and _may_overlap(previous[0], fault_type) and rng.random() < OVERLAP_PROBABILITY:
@@ -51,7 +53,10 @@ def generate_alternating_faults(
 
 
 def _draw_variants(policies: Mapping[str, SchedulePolicy], rng: Random) -> Iterator[tuple[str, str]]:
-    """Yields fault types with a variant, in rounds in which each aim has one turn and the types alternate."""
+    """Endlessly yields the next fault to schedule, such as ("kill", "cache:one").
+
+    The fault types take turns. Within a type, every targeted role or node is hit once before any is hit again.
+    """
     if not policies:
         return
     for round_number in count():

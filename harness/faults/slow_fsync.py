@@ -27,7 +27,7 @@ from splitbrain.harness.util.units import MILLISECOND, SECOND
 
 
 def _run_real_slow_fsync(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
-    """Delays all syncs of the target nodes until the fault is healed. The count of delayed syncs is the evidence."""
+    """Delays all syncs of the target nodes until the fault ends. Confirms this by counting the delayed syncs."""
     delay_ns = lifecycle.fault.parameters["slow_ns"]
     disks, sync_fault = ctx.disks, SyncFault(delay_seconds=delay_ns / SECOND)
     delayed_syncs_before: dict[str, int] = {}

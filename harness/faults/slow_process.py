@@ -27,7 +27,7 @@ from splitbrain.harness.sim.env.fault_injection_primitives import SimulatedFault
 from splitbrain.harness.util.threads import map_in_threads
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
-# A real node runs for this long between two stops.
+# A real node is slowed down by pausing it again and again with SIGSTOP. It runs for this long between two pauses.
 RUN_INTERVAL_SECONDS = 0.005
 # The fault has taken effect once each target node has been stopped this many times.
 MIN_STOP_COUNT = 3
@@ -43,7 +43,7 @@ def _run_real_slowdown(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fa
         with node.suspend_temporarily() as is_serving:
             # The process state is read after the sleep, because the kernel may take a moment to stop the process.
             lifecycle.sleep_ns(stop_duration_ns)
-            # A node that another fault has paused is stopped anyway, so it is no proof that this fault works.
+            # Do not count a node that a `pause` fault has stopped, because that does not show that the slowdown works.
             if is_serving and node.is_up and node.runtime.is_stopped():
                 stop_counts[node.name] += 1
 

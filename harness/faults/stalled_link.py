@@ -50,7 +50,7 @@ def _try_to_hold_packets(network: Network, pairs: Sequence[AddressPair]) -> bool
 
 
 def _run_real_clog(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
-    """Holds back the traffic until the fault is healed. The evidence is that no probe arrives meanwhile."""
+    """Holds back the traffic on the links until the fault ends, and confirms that no test packet gets through."""
     partitions = ctx.partitions
     network, pairs = partitions.network, partitions.edges_to_address_pairs(targets.edges)
     probed_pairs = select_initially_reachable_pairs(partitions, pairs)
@@ -65,7 +65,8 @@ def _run_real_clog(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultT
         unclog = partial(partitions.heal_partition, pairs)
 
     def probe_links_clogged() -> Evidence | None:
-        # Links that another fault has partitioned lose test packets anyway, so they cannot confirm this fault.
+        # Test only links that are not partitioned. On a partitioned link, a missing test packet would not prove that
+        # packets are being held back.
         testable_pairs = partitions.filter_unpartitioned(probed_pairs) if holds_packets else probed_pairs
         reachable = network.probe_reachability(testable_pairs)
         if not reachable or any(reachable.values()):

@@ -24,10 +24,10 @@ ROLE_PARAMETER = "role"
 
 
 def find_role_of_fault(fault: Fault, topology: Topology) -> RoleLayout:
-    """Returns the role within which a fault's symbolic targets are resolved.
+    """Returns the role (group of nodes) that a fault applies to. A target such as `leader` means that role's leader.
 
-    A hand-written fault may not name a role. It then gets the role of the first node that it names, or else the first
-    role with a leader.
+    If the fault does not name a role, this returns the role of the first node that the fault names. If it names no node
+    either, this returns the first role that has a leader.
     """
     if name := fault.parameters.get(ROLE_PARAMETER):
         return topology.role_named(name)
@@ -78,11 +78,12 @@ def select_links_of_target_nodes(fault: Fault, leader: str, order: Sequence[str]
 def resolve_event_dependent_targets(
     fault: Fault, actor: str, nodes_by_fault: Mapping[str, Sequence[str]]
 ) -> Fault | None:
-    """Replaces the targets that are known only at run time, `actor` and `$<fault id>`, with node ids.
+    """Returns a copy of the fault with the targets `actor` and `$<fault id>` replaced by node names.
 
-    `actor` is the node whose event triggered the fault. If it is "", the first node of the fault's shuffled node list
-    is used. A target such as `$f3` refers to what the fault `f3` has affected. Returns None if that fault has not
-    affected any node yet.
+    `actor` is the node whose event started the fault. If there was no such event, a random node from the fault's
+    parameter `order` is used.
+
+    `$f3` means the nodes that the fault `f3` has affected. If `f3` has not affected any node yet, the result is None.
     """
     targets: list[str] = []
     for target in fault.targets:

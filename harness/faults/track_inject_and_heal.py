@@ -65,7 +65,10 @@ class FaultLifecycle:
         self._phase_on_error = FaultPhase.FAILED
 
     def request_heal(self, *, abandon: bool = False) -> None:
-        """Asks the fault to heal. With `abandon`, the fault stops without healing."""
+        """Tells the running fault to end, and to undo its effects.
+
+        With `abandon`, the fault gives up at once and undoes nothing. That is for a cluster that is shutting down.
+        """
         self._is_abandoned = abandon
         self._heal_requested.set()
 
@@ -131,7 +134,7 @@ class FaultLifecycle:
     def await_effect_and_heal_request(
         self, probe: EvidenceProbe, grace_seconds: float | None = None, **evidence_if_none: str
     ) -> None:
-        """Waits until the fault takes effect, and then keeps the fault active until it is asked to heal."""
+        """Waits until the fault takes effect, and then until `request_heal` is called."""
         if self.await_effect(probe, grace_seconds, **evidence_if_none):
             self.wait_for_heal_request()
 

@@ -1,9 +1,9 @@
 """Runs the maintenance actions that the adapter declares, such as a compaction, while the clients work.
 
-A fault calls every action once, in an order that the parameter `shuffle` decides, or only the action that the
-parameter `action` names. Its kind says on which nodes: the `leader`, one `follower`, or `all` at the same time.
+By default, a fault runs every action once, in a random order that the parameter `shuffle` seeds. The parameter `action`
+selects a single action instead. The actions run on the `leader`, on one `follower`, or on `all` nodes at once.
 
-The only maintenance of the built-in store is a snapshot, so simulated nodes take one.
+The built-in store's only maintenance action is a snapshot, so simulated nodes take a snapshot.
 """
 
 from __future__ import annotations

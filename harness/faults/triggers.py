@@ -1,16 +1,12 @@
 """Decides when the faults of a schedule start and end: at fixed times, or when their triggers fire.
 
-A trigger names a moment by an event: "3 ms after the second leader is elected", "once f3 is healed", "after the 7th
-operation". Some bugs need such timing, and a schedule with triggers keeps its meaning on a cluster with other speeds.
-`schedule.json` stores the triggers, and `faults.jsonl` records the nodes that the targets `actor` and `$f3` became.
+A trigger ties a fault to an event, as in "3 ms after the second leader is elected" or "once the fault f3 is healed".
+Some bugs need such exact timing. Triggers also let a schedule work on clusters of different speeds.
 
-If the event does not occur in time, the trigger is reported as not reached. The fault then never starts, or, if it was
-waiting to end, ends at that moment.
+The event may not occur in time. A fault that was waiting to start is then skipped, and a fault that was waiting to end
+is ended anyway. Both cases are reported as "not reached".
 
-A trigger fires when its event is reported. The simulator reports events instantly. Local and Docker clusters take 0.5
-to 1 ms at the median, and under 5 ms for 99 % of events, so a trigger with a shorter delay causes a warning.
-
-This module is pure. All times are nanoseconds from the start of the run.
+This module has no side effects. All times are nanoseconds from the start of the run.
 """
 
 from __future__ import annotations
@@ -31,7 +27,7 @@ from splitbrain.harness.faults.targets import affected_nodes, resolve_event_depe
 from splitbrain.harness.util.units import MILLISECOND, NEVER_NS, SECOND
 
 CLIENT_EVENT_KINDS = frozenset({"op-invoked", "op-ok"})
-# This event is a fault's own injection. An end trigger uses it to say, for example, "heal 200 ms after the start".
+# A fault can wait for this event to end relative to its own start, as in "end 200 ms after this fault was injected".
 OWN_START_EVENT = FaultPhase.INSTALLED.value
 # A trigger can wait for another fault to reach one of these phases, as in `f3:healed`.
 TRIGGERING_FAULT_PHASES = frozenset({FaultPhase.INSTALLED.value, FaultPhase.HEALED.value})
@@ -39,7 +35,7 @@ NO_TIME_LEFT = "earlier faults and the recovery from them took longer than plann
 
 
 class TriggerEvent(msgspec.Struct, frozen=True):
-    """Says when and on which node the event happened that started a fault, such as an election."""
+    """Holds the time and the node of the event (such as an election) that triggered a fault."""
 
     at: int
     # `node` is where the event happened. If the event is a fault's start or end, it is the first affected node.
@@ -47,7 +43,7 @@ class TriggerEvent(msgspec.Struct, frozen=True):
 
 
 class StartFault(msgspec.Struct, frozen=True):
-    """Tells the main loop to inject a fault. Targets that depend on earlier events are already replaced by nodes."""
+    """Tells the main loop to inject a fault. A target such as `$f3` (the nodes that f3 hit) is already resolved."""
 
     fault: Fault
     # `trigger_event` is None if the fault starts at a fixed time.
@@ -61,7 +57,7 @@ class EndFault(msgspec.Struct, frozen=True):
 
 
 class MissedFault(msgspec.Struct, frozen=True):
-    """Tells the main loop that a fault could not start in time, or that the event which should end it never came."""
+    """Tells the main loop that a fault has missed its start, or has waited in vain for the event that should end it."""
 
     fault_id: str
     reason: str
@@ -173,9 +169,9 @@ class FaultScheduler:
         return actions
 
     def suspend_schedule(self, from_ns: int, until_ns: int) -> None:
-        """Postpones all faults that wait for a fixed start time, by the length of this interval.
+        """Postpones all faults that have a fixed start time by `until_ns - from_ns`.
 
-        Any part of the interval that an earlier call has covered is not counted again.
+        If two calls give overlapping intervals, the overlap is counted only once.
         """
         self._sequencer.postpone_all_types(max(0, until_ns - max(from_ns, self._suspended_until_ns)))
         self._suspended_until_ns = max(self._suspended_until_ns, until_ns)
@@ -201,7 +197,7 @@ class FaultScheduler:
         self._schedule_end(until_ns, fault.id)
 
     def end_all_faults(self, now_ns: int) -> Iterator[SchedulerAction]:
-        """Ends all active faults when the time for faults is over, and reports postponed ones as missed."""
+        """Ends all active faults. Faults that were postponed and have not started yet are reported as missed."""
         postponed = [
             fault
             for start_ns, _, fault, trigger_event in self._start_heap
@@ -239,7 +235,7 @@ class FaultScheduler:
     def _fire_trigger(self, pending: _PendingTrigger, event: TriggerEvent) -> None:
         due_ns = event.at + pending.trigger.after
         if event.at > pending.deadline_ns or (due_ns >= self._faults_end_ns and not pending.is_end_trigger):
-            # The event came too late to act on. The fault is reported as missed once the wait for the event times out.
+            # The event came too late, so ignore it. `_expire_trigger` later reports that the fault was missed.
             return
         pending.has_fired = True
         if pending.is_end_trigger:
@@ -262,7 +258,8 @@ class FaultScheduler:
         if bound_fault is None:
             return MissedFault(fault.id, f"{', '.join(fault.targets)} refers to a fault that has affected no node yet")
         delay_ns = 0 if trigger_event else self._sequencer.delay_ns_by_type[fault.family]
-        # A scripted fault such as `crash` ends whenever it is done, so only its start must fit into the fault period.
+        # A multi-step fault such as `crash` has no fixed duration. So it may run as long as it can start in time, while
+        # other faults must also end in time.
         last_planned_time = fault.at if FAULT_TYPES[fault.family].exclusive else fault.until
         if delay_ns and isinstance(last_planned_time, int) and last_planned_time + delay_ns > self._faults_end_ns:
             return MissedFault(fault.id, NO_TIME_LEFT)
@@ -281,7 +278,10 @@ class FaultScheduler:
         return [EndFault(fault_id)]
 
     def _expire_trigger(self, pending: _PendingTrigger) -> list[SchedulerAction]:
-        """Reports that an awaited event has not occurred by its deadline. If it was to end a fault, ends that fault."""
+        """Handles the timeout of a fault's wait for an event, and reports that the event never came.
+
+        If the fault was waiting for the event in order to end, the fault is ended now.
+        """
         fault_id = pending.fault.id
         has_fault_ended = pending.is_end_trigger and fault_id not in self.active_faults
         if pending.has_fired or has_fault_ended:
@@ -345,6 +345,8 @@ def _fault_ids_in_targets(fault: Fault) -> set[str]:
 
 def warn_if_trigger_delay_too_short(schedule: Sequence[Fault], event_latency_ns: int) -> str | None:
     """Returns a warning if a trigger's delay is shorter than the time that the cluster needs to report an event."""
+    # The simulator reports events instantly. Local and Docker clusters take 0.5 to 1 ms at the median, and under 5 ms
+    # for 99 % of events.
     late_faults = [
         fault
         for fault in schedule

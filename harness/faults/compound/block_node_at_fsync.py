@@ -1,7 +1,9 @@
-"""Blocks real nodes in their fsync calls, so that a script can inject a fault between two steps of an election.
+"""Blocks real nodes in their fsync calls, so that a fault can be injected between two steps of an election.
 
-This module knows no file names. It recognizes the sync of the log as the one that accompanies every update. It
-recognizes the start of an election campaign as the first file system call that an idle node without a leader makes.
+This must work for any store, so it cannot rely on file names. It recognizes two things by their behavior:
+
+- The sync of the log is the sync that happens with every update.
+- A node starts an election when it has no leader, has been idle for a while, and then makes a file system call.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ from splitbrain.harness.faults.compound.scenario_scripting_api import (
 
 ANY_CALL = TrapSpec(TrapMode.BEFORE)
 ANY_SYNC = TrapSpec(TrapMode.BEFORE, pattern="sync *")
-# This trap never blocks the node. It only records which file system calls the node makes.
+# With this setting, the node's file system calls are only recorded, and never blocked.
 RECORD_ONLY = TrapSpec(None)
 
 LOG_SYNC_SAMPLE_COUNT = 3
@@ -31,10 +33,12 @@ UPDATES_PER_SAMPLE = 2
 # Polling faster would slow the node down, because the disk daemon handles both the polls and the node's system calls.
 TRAP_POLL_SECONDS = 0.005
 
-# A node counts as idle if it makes no file system call for this share of the time that a failover takes.
-# Idle must mean longer than a pause in startup but shorter than an election timeout, so the next call is a campaign.
+# If a restarted node makes a file system call after a long silence, it is assumed to be starting an election. This is
+# the length of that silence, as a fraction of the time that replacing a leader takes. It must be longer than any pause
+# during startup, but shorter than an election timeout.
 IDLE_SHARE = 1 / 5
-# A disk is stalled for this fraction of the failover time: several heartbeats, but less than an election timeout.
+# A disk is stalled for this fraction of the time that the cluster needs to replace a leader. The stall then lasts
+# several heartbeats, but less than an election timeout.
 STALL_SHARE = 1 / 4
 
 
@@ -85,10 +89,10 @@ class CampaignBlocker(SyncBlocker):
         self._is_campaigning = False
 
     def is_node_blocked(self) -> bool:
-        """Returns whether the restarted node has begun an election, and is now blocked in that election's first call.
+        """Returns whether the restarted node has begun an election, and is now blocked in a file system call.
 
-        Each file system call before that is blocked too, and this method lets it continue. So callers must poll often,
-        or the node starts very slowly.
+        Until then, the node is blocked at each of its file system calls, and calling this method releases it. So
+        callers must poll often, or the node starts very slowly.
         """
         if not self._is_campaigning and super().is_node_blocked():
             idle_seconds = self._script.elapsed_seconds - self._last_call_seconds
@@ -136,7 +140,8 @@ async def wait_until_all_blocked(script: Script, blockers: Sequence[SyncBlocker]
     """Waits until every blocker has blocked its node, and returns whether that happened in time."""
 
     def are_all_nodes_blocked() -> bool:
-        # Every blocker must be polled, or its node makes no progress. `all()` would stop at the first False.
+        # `is_node_blocked` must be called for every node, because it also lets a starting node continue. `all()` would
+        # stop at the first False, so `sum` is used.
         return sum(blocker.is_node_blocked() for blocker in blockers) == len(blockers)
 
     if not await script.wait_until(are_all_nodes_blocked, timeout_seconds, TRAP_POLL_SECONDS):

@@ -29,16 +29,17 @@ from splitbrain.harness.faults.compound.restart_scenarios import cut_power_of_fo
 from splitbrain.harness.faults.compound.run_on_real_nodes import RealControls, get_real_cluster_controls
 from splitbrain.harness.faults.compound.scenario_scripting_api import Script, ScriptAbortedError
 
-# A cut-off leader appends uncommitted entries for this fraction of a failover, which is just under an election timeout.
+# A cut-off leader gets this long to append entries that it cannot commit. The value is a fraction of the time that
+# replacing a leader takes, and amounts to just under one election timeout.
 TAIL_SHARE = 0.4
 
 ELECTION_FAULT_TYPES = frozenset({"partition", "kill", "pause", "power", "stall"})
 
 
 def _split_voters(script: Script, *candidates: str) -> tuple[list[str], list[str]]:
-    """Returns two lists: the nodes that will vote for the candidates, and the nodes that take no part.
+    """Splits the nodes other than `candidates` into two lists: voters, and nodes that stay out of the election.
 
-    The voters are one node short of a majority, so they form a majority only together with a candidate.
+    There are just enough voters to form a majority together with one of the candidates.
     """
     others, voter_count = script.other_nodes(*candidates), len(script.nodes) // 2
     return others[:voter_count], others[voter_count:]
@@ -56,9 +57,10 @@ async def request_votes_twice_in_one_term(script: Script) -> None:
     script.controls.prepare_power_cut(voters)
     log_sync = await identify_log_fsync(script)
 
-    # The future voters are killed, so that their logs fall behind and they can later vote for either candidate.
-    # Both candidates must campaign in the same term, so each is held back just before it requests votes.
-    # A candidate is held by blocking the sync of its own vote. With pre-vote, it waits for the killed voters anyway.
+    # Set up two candidates that will campaign in the same term:
+    # 1. Kill the voters, so that their logs fall behind and they can later vote for either candidate.
+    # 2. Stop each candidate just before it requests votes, by blocking the sync of its vote for itself.
+    # A store with pre-vote does not get as far as that sync, but waits for the killed voters instead.
     outage = script.kill(*voters)
     await script.wait_for_updates(2, script.failover_seconds)
     rival_outage = script.kill(rival)
@@ -72,7 +74,8 @@ async def request_votes_twice_in_one_term(script: Script) -> None:
     script.undo(outage)
     await wait_until_started(script, voters, campaigns)
 
-    # On the intended winner only log syncs are blocked, because blocking all syncs could make its election time out.
+    # `favorite` must win this election. Block only its log syncs, because blocking all of its syncs could make the
+    # election time out.
     voter_blockers = [SyncBlocker(script, node, ANY_SYNC) for node in voters]
     favorite_blocker = SyncBlocker(script, favorite, log_sync)
     if (
@@ -82,7 +85,7 @@ async def request_votes_twice_in_one_term(script: Script) -> None:
         raise ScriptAbortedError
     term = script.controls.leader_term(favorite)
     outage = script.cut_power(*voters)
-    # The new leader is isolated, because voters that hear its heartbeats would refuse to vote for its rival.
+    # Isolate the new leader. Voters that hear its heartbeats would refuse to vote for the second candidate.
     favorite_isolation = script.isolate(favorite)
     script.undo(*(blocker.active_injection for blocker in voter_blockers), rival_isolation, outage)
     await script.wait_until_serving(voters)
@@ -121,9 +124,10 @@ async def reenact_raft_figure_8(script: Script) -> None:
     outages = (script.kill(first), script.cut_power(*voters))
     script.undo(*(blocker.active_injection for blocker in blockers), isolation, *outages)
 
-    # In figure 8 (c) of the Raft paper, the first leader is reelected, and replicates only entries of its old term.
-    # Blocking the reelected leader's log syncs keeps it from sending the first entry of its new term with them.
-    script.controls.prepare_power_cut(voters)  # Each power cut has to be prepared separately.
+    # Figure 8 (c) of the Raft paper: the first leader is reelected, and must replicate only its old-term entries. Its
+    # log syncs are blocked, so that it cannot add an entry of the new term to those messages.
+    # The voters will lose power a second time, so start to track their syncs again.
+    script.controls.prepare_power_cut(voters)
     await script.wait_until_serving([first, *voters])
     first_blocker, *voter_blockers = [SyncBlocker(script, node, log_sync) for node in (first, *voters)]
     if await release_syncs_one_by_one_until_elected(script, [first_blocker, *voter_blockers]) is not first_blocker:
@@ -134,7 +138,8 @@ async def reenact_raft_figure_8(script: Script) -> None:
     for blocker in voter_blockers:
         blocker.advance_to_next_call()
     await wait_until_all_blocked(script, voter_blockers, STALL_SHARE * script.failover_seconds)
-    # Raft forbids committing old-term entries by counting replicas. The sleep lets a leader with that bug apply them.
+    # A majority now stores the old-term entries, but Raft forbids committing them for that reason alone. The sleep
+    # gives a buggy leader time to commit and apply the entries anyway.
     await script.sleep(STALL_SHARE / 2 * script.failover_seconds)
 
     # In figure 8 (d) of the Raft paper, the second leader returns and overwrites entries that a majority had stored.
@@ -143,7 +148,7 @@ async def reenact_raft_figure_8(script: Script) -> None:
     script.undo(*(blocker.active_injection for blocker in voter_blockers), outage, second_outage)
     await script.wait_until_serving([second, *voters])
     if await script.wait_for_leader(script.other_nodes(first)) != second:
-        # The node with the conflicting log lost, as the voters have a newer entry. So nothing can be overwritten.
+        # Another node has won the election, so `second` cannot overwrite any entries. There is nothing left to test.
         return
     await script.wait_for_updates()
     script.undo(pause, *bystander_outages)
@@ -154,20 +159,21 @@ async def reenact_raft_figure_8(script: Script) -> None:
 async def send_commit_index_before_log_repair(script: Script) -> None:
     """Lets a node with uncommitted entries learn the new commit index before it gets the entries that replace them."""
     old_leader = await script.wait_for_stable_leader()
-    # The leader can receive but not send. So it keeps appending forwarded updates, which it can never commit.
+    # The leader can receive but not send. It keeps appending the updates that reach it, but can never commit them.
     outgoing_block = script.block_outgoing(old_leader)
     await script.sleep(TAIL_SHARE * script.failover_seconds)
     # The old leader is killed to preserve its uncommitted entries, and to keep it from starting an election.
     outage = script.kill(old_leader)
     leader = await script.wait_for_leader(script.other_nodes(old_leader))
-    # Only one update is awaited, so that the new commit index points into the old leader's uncommitted entries.
+    # Wait for just one update, so that the commit index moves only a little. It should land on an index at which the
+    # old leader has a different, uncommitted entry.
     await script.wait_for_updates(1)
     blocker = SyncBlocker(script, leader, ANY_SYNC)
     script.undo(outgoing_block)
     await blocker.wait_until_blocked(script.failover_seconds)
-    # Isolating a minority means that the new leader stays in office, and needs the old leader for every commit.
-    # If a bug makes the old leader commit its stale entries, it refuses the new ones, and the cluster stops committing.
-    # Without new commits, no snapshot overwrites the old leader's wrong state before clients have read it.
+    # Isolate a minority, so that the new leader cannot commit without the old leader. A buggy old leader commits its
+    # stale entries and then rejects the new ones, so the cluster stops committing. Without new commits, no snapshot can
+    # overwrite the old leader's wrong data before clients read it.
     script.isolate(*script.largest_minority(leader, old_leader))
     script.undo(outage)
     await script.wait_until_serving([old_leader])

@@ -42,7 +42,10 @@ MAX_SEED = 2**31
 
 
 def list_supported_compound_faults(excluded_types: Collection[str], *, node_count: int, has_leader: bool) -> list[str]:
-    """Returns the `compound:KIND` names that suit the cluster and need none of the excluded fault types."""
+    """Returns the names, such as `compound:handover`, of the default compound faults that this cluster can run.
+
+    A compound fault is left out if it involves one of `excluded_types`, such as `kill`.
+    """
     if COMPOUND.name in excluded_types:
         return []
     return [
@@ -55,9 +58,9 @@ def list_supported_compound_faults(excluded_types: Collection[str], *, node_coun
 def expand_to_possible_compound_faults(
     names: Sequence[str], excluded_types: Collection[str], *, node_count: int, has_leader: bool
 ) -> tuple[str, ...]:
-    """Replaces `compound` in a list of fault names with the individual compound faults that suit the store.
+    """Replaces the name `compound` in a fault list with the specific compound faults that this cluster can run.
 
-    The name stays as it is if all of them suit the store, or if none does.
+    The list is returned unchanged if the cluster can run all default compound faults, or none of them.
     """
     kinds = list_supported_compound_faults(excluded_types, node_count=node_count, has_leader=has_leader)
     if COMPOUND.name not in names or len(kinds) in {0, len(DEFAULT_COMPOUND_FAULTS)}:

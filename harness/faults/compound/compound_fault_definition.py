@@ -17,10 +17,11 @@ MIN_NODES = 3
 class CompoundFault:
     # Users select the fault by this name, as in `--faults compound:NAME`.
     name: str
-    # Reports describe the fault with this summary, for example "the syncs of all nodes fail".
+    # This text describes the fault in reports, for example "the syncs of all nodes fail".
     summary: str
     run: ScriptFunction
-    # `fault_types` lists the simple faults that the script uses, such as "kill". It runs only if all are allowed.
+    # These are the simple faults, such as "kill", that this fault combines. If the user excludes any of them, this
+    # fault is left out too.
     fault_types: frozenset[str]
     needs_leader: bool = True
     # If `opt_in` is set, the fault runs only when the user names it, because even correct stores may fail under it.

@@ -40,10 +40,10 @@ class ClusterControls(Protocol):
     def is_serving(self, node: str) -> bool: ...
 
     def await_progress(self, condition: Callable[[], bool], timeout_seconds: float, /) -> bool:
-        """Waits for a condition, and returns whether it holds. In the simulator, only checks the condition.
+        """Waits until the condition holds or the timeout expires, and returns whether the condition holds.
 
-        The condition may depend only on acknowledged updates and on which nodes are serving. On real nodes, the wait
-        ends as soon as the condition holds or the timeout expires, which is cheaper and faster than polling.
+        On real nodes, the wait wakes up when an update is acknowledged or a node starts to serve. So the condition must
+        not depend on anything else. The simulator does not wait here, and only checks the condition once.
         """
         ...
 
@@ -52,12 +52,13 @@ class ClusterControls(Protocol):
     def hold_messages(self, edges: Sequence[Edge], window_seconds: float | None) -> Injection:
         """Holds back the messages on these links, and delivers them when the fault is undone.
 
-        Messages that are sent more than `window_seconds` from now are dropped instead, if the network supports that.
+        If `window_seconds` is given, only messages from the first that many seconds are kept. Later messages are
+        dropped, if the network supports that.
         """
         ...
 
     def hold_connection(self, edge: Edge) -> Injection:
-        """Holds back the connection that carries the largest messages. Other connections keep working."""
+        """Stalls one of the TCP connections on a link: the one with the largest messages. The others keep working."""
         ...
 
     def delay_messages(self, edges: Sequence[Edge], seconds: float) -> Injection: ...
@@ -67,7 +68,10 @@ class ClusterControls(Protocol):
     def kill_nodes(self, nodes: Sequence[str]) -> Injection: ...
 
     def prepare_power_cut(self, nodes: Sequence[str]) -> None:
-        """Tracks the syncs of these nodes exactly from now on, so that a power cut loses the latest writes too."""
+        """Starts to record precisely which data these nodes have synced.
+
+        Call this before `cut_power`. Otherwise the most recent unsynced writes may survive the power cut.
+        """
         ...
 
     def cut_power(self, nodes: Sequence[str]) -> Injection: ...

@@ -13,12 +13,13 @@ from splitbrain.harness.faults.compound.scenario_scripting_api import (
 HANDOVER_ROUNDS = 3
 # The script tries this many times to get a lagging follower elected, since any node may happen to campaign first.
 LAGGING_ROUNDS = 2
-# If a store loses this many updates, a later read almost certainly shows the loss.
+# A fault waits for this many updates that a buggy store may lose. With that many, a later read almost certainly notices
+# a loss.
 UPDATES_TO_EXPOSE_LOSS = 10
 
 
 async def isolate_each_new_leader(script: Script) -> None:
-    """Leaves entries of several terms half replicated, and interrupts requests that are about to commit."""
+    """Cuts off each new leader soon after its election, so that entries of several terms stay half replicated."""
     leader = await script.wait_for_stable_leader()
     previous_partition: ActiveInjection | None = None
     for _ in range(HANDOVER_ROUNDS):
@@ -32,13 +33,17 @@ async def isolate_each_new_leader(script: Script) -> None:
 
 
 async def reelect_deposed_leader(script: Script) -> None:
-    """Exposes votes for the longer instead of the newer log, and mistakes in the repair of a diverged log."""
+    """Lets a cut-off leader append many uncommitted entries, and then brings it back for the next election.
+
+    This finds nodes that vote for the longer log instead of the newer one, and bugs in repairing a diverged log.
+    """
     old_leader = await script.wait_for_stable_leader()
-    # Late responses hide from the leader that it is cut off, so it appends more entries that it can never commit.
+    # Delay the followers' responses, so that they keep arriving after the leader is cut off. The leader then notices
+    # the partition late, and appends more entries that it can never commit.
     delay = await script.delay_responses(old_leader, step_count=3)
     lost_requests = script.block_outgoing(old_leader)
     await script.sleep(2 * DELAY_STEP_SHARE * script.failover_seconds)
-    # The last responses to the old leader are dropped, so it never learns that its latest entries were replicated.
+    # Now drop all messages to the cut-off leader, so that it never learns that its latest entries were replicated.
     lost_responses = script.block_incoming(old_leader)
     isolation = script.isolate(old_leader)
     script.undo(delay)
@@ -46,7 +51,8 @@ async def reelect_deposed_leader(script: Script) -> None:
     script.undo(lost_requests, lost_responses)
     # Slow links delay the repair of the old leader's log, so it gets heartbeats while it still has conflicting entries.
     slow_link = script.delay_messages(script.edges_to(old_leader), SLOW_LINK_SHARE * script.failover_seconds)
-    # The new leader commits only a few entries, so the old leader's log stays longer and may wrongly win it votes.
+    # Let the new leader commit only a few entries, so that the old leader's log remains the longer one. A buggy voter
+    # that compares only log lengths would then vote for the old leader.
     await script.wait_for_updates(3)
     successor = await script.wait_for_leader(script.other_nodes(old_leader))
     script.isolate(successor)
@@ -59,7 +65,7 @@ async def reelect_deposed_leader(script: Script) -> None:
 
 
 async def favor_lagging_follower_in_election(script: Script) -> None:
-    """Exposes votes for a node that lacks committed entries of the current term."""
+    """Gives a lagging follower a head start in an election. Correct nodes must refuse to vote for it."""
     for _ in range(LAGGING_ROUNDS):
         leader = await script.wait_for_stable_leader()
         lag = script.isolate(*script.largest_minority(leader))
@@ -74,13 +80,17 @@ async def favor_lagging_follower_in_election(script: Script) -> None:
 
 
 async def deliver_stale_connection_after_failover(script: Script) -> None:
-    """Exposes followers that let an old request undo what they have acknowledged since."""
+    """Stalls one connection from the leader to a follower, and delivers its old requests much later.
+
+    This finds followers that let an old request undo entries that they have acknowledged in the meantime.
+    """
     leader = await script.wait_for_stable_leader()
     lagging_nodes = script.largest_minority(leader)
     follower, *other_followers = script.other_nodes(leader, *lagging_nodes)
     held_connection = script.hold_connection(leader, follower)
     await script.wait_for_updates()
-    # With a minority isolated, commits need `follower`, and succeed only if the leader bypasses the stalled connection.
+    # Isolate a minority, so that every commit needs `follower`. One of the leader's connections to `follower` is
+    # stalled, so updates succeed only if the leader uses another connection.
     lag = script.isolate(*lagging_nodes)
     await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS, timeout_seconds=1.5 * script.failover_seconds)
     script.pause(leader)

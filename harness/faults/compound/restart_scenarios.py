@@ -16,7 +16,11 @@ MAX_ABSENCE_FAILOVERS = 4
 
 
 async def cut_power_of_followers(script: Script, *, during_sync: bool = False) -> None:
-    """Exposes acknowledgements before the sync, reads before a new leader has caught up, and forgotten terms."""
+    """Cuts the power of all followers, and restarts them while the leader is isolated.
+
+    This finds nodes that acknowledge entries before syncing them, or that forget their term. It also finds new leaders
+    that serve reads before they have caught up.
+    """
     script.controls.prepare_power_cut(script.nodes)
     old_leader = await script.wait_for_stable_leader()
     followers = script.other_nodes(old_leader)
@@ -26,14 +30,16 @@ async def cut_power_of_followers(script: Script, *, during_sync: bool = False) -
         await script.wait_for_updates(1)
         outage = script.cut_power(*followers)
     isolation = script.isolate(old_leader)
-    # Slow links prolong the time in which a new leader does not yet know what is committed, and may serve stale reads.
+    # Right after its election, a leader does not yet know what is committed, and a buggy one serves stale reads. Slow
+    # links make that period longer.
     slow_links = script.slow_down_links()
     script.undo(outage)
     await script.wait_until_serving(followers)
     successor = await script.wait_for_leader(followers)
     await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS)
     script.undo(slow_links)
-    # The old leader returns for the next election. It could wrongly win if the power cut made others forget their term.
+    # Force another election, and reconnect the old leader for it. If the power cut made the followers forget their
+    # term, the old leader could wrongly win.
     script.isolate(successor)
     script.undo(isolation)
     await script.wait_for_successor(successor)
@@ -41,7 +47,10 @@ async def cut_power_of_followers(script: Script, *, during_sync: bool = False) -
 
 
 async def kill_node_again_after_catch_up(script: Script) -> None:
-    """Exposes snapshots that are wrong, or that are acknowledged before they are durable."""
+    """Lets a lagging node catch up, kills it again at once, and then makes it the leader.
+
+    This finds snapshots that are wrong, or that are acknowledged before they are on disk.
+    """
     leader = await script.wait_for_stable_leader()
     node = script.other_nodes(leader)[0]
     absence = script.kill(node)
@@ -50,7 +59,8 @@ async def kill_node_again_after_catch_up(script: Script) -> None:
     await script.wait_for_updates(MISSED_UPDATES, timeout_seconds=MAX_ABSENCE_FAILOVERS * script.failover_seconds)
     script.undo(slow_links, absence)
     await script.wait_until_serving([node])
-    # Isolating a minority makes commits depend on the restarted node, so the next commit proves that it has caught up.
+    # Isolate just enough other nodes that no majority exists without the restarted node. The next commit then proves
+    # that the restarted node has caught up.
     script.isolate(*script.largest_minority(leader, node))
     await script.wait_for_updates()
     script.undo(script.kill(node))

@@ -72,7 +72,7 @@ class SimulatedControls:
         return self._inject_simple_fault(CLOG, edges=edges, hold=True)
 
     def hold_connection(self, edge: Edge) -> Injection:
-        """Holds back all messages on the link, because a simulated link has only one connection."""
+        """Holds back all messages on the link. A simulated link has only one connection, so there is none to choose."""
         return self.hold_messages([edge], None)
 
     def delay_messages(self, edges: Sequence[Edge], seconds: float) -> Injection:
@@ -106,8 +106,8 @@ class SimulatedControls:
         )
         active = SimulatedFault(fault, tuple(nodes), [ctx.network.peers[source][target] for source, target in edges])
         fault_type.simulated.inject(ctx, active)
-        # A simulated fault reports its effect only when it is healed. So checking it, just before the undo, heals it.
-        # Both the check and the undo call `heal`, so its result is cached to heal the fault only once.
+        # In the simulator, only `heal` tells whether a fault took effect. So the function that verifies the fault and
+        # the function that undoes it must both call `heal`. The cache makes sure that it runs only once.
         heal_once = cache(lambda: fault_type.simulated.heal(ctx, active))
         return Injection(fault_type.name, heal_once, lambda: any(heal_once().values()) or None)
 

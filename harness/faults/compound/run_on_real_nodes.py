@@ -26,7 +26,7 @@ from splitbrain.harness.util.threads import map_in_threads
 from splitbrain.harness.util.units import SECOND
 
 DISK_FAULT_TYPES = frozenset({"power", "stall", "disk"})
-# A probe on a delayed link may take this much longer than the delay before it counts as lost.
+# To confirm a delay, a test packet is sent over the link. Its timeout is the delay plus this margin.
 PROBE_MARGIN_SECONDS = 0.25
 # A script is stopped after this long. The limit is multiplied by `time_scale` for a store that reacts slowly.
 MAX_SCRIPT_SECONDS = 15.0
@@ -74,7 +74,7 @@ class RealControls:
 
     def hold_connection(self, edge: Edge) -> Injection:
         undo = self._impair_links(self._edges_to_node_addresses([edge]), {"held_connection": 1.0})
-        # Only one existing connection of the store is stalled. A test packet would get through, so there is no check.
+        # This fault cannot be verified with a test packet, because the packet would not use the stalled connection.
         return Injection("held connection", undo, lambda: None)
 
     def delay_messages(self, edges: Sequence[Edge], seconds: float) -> Injection:
@@ -112,7 +112,7 @@ class RealControls:
         map_in_threads(self.ctx.disks.prepare_power_cut, nodes)
 
     def cancel_power_cuts(self) -> None:
-        """Undoes `prepare_power_cut`, which slows down every sync of a node until its power is cut."""
+        """Stops tracking the syncs of nodes that were prepared for a power cut, because tracking slows syncs down."""
         for node in sorted(self._prepared_for_power_cut):
             self.ctx.disks.cancel_power_cut(node)
 
@@ -184,16 +184,16 @@ class RealControls:
 
 
 def get_real_cluster_controls(script: Script) -> RealControls:
-    """Returns the script's interface to real nodes, which can also block syncs. Fails for simulated nodes.
+    """Returns the object that controls the real nodes, for faults that need features such as blocking an fsync.
 
-    A compound fault that calls this function must define a `simulated_run` for the simulator.
+    This fails in the simulator. So a `CompoundFault` that uses it must also provide a `simulated_run`.
     """
     assert isinstance(script.controls, RealControls)
     return script.controls
 
 
 def track_syncs_if_possible(ctx: FaultContext) -> None:
-    """Starts to track which data the nodes sync, which power cuts require. Does nothing if that is impossible."""
+    """Starts to track which data the nodes have synced, in preparation for power cuts. Does nothing if unsupported."""
     if ctx.optional_disks is not None:
         with suppress(HostError):
             mark_all_data_durable(ctx)
@@ -220,7 +220,7 @@ def run_real_compound_fault(compound: CompoundFault, lifecycle: FaultLifecycle, 
         reason = "the cluster did not reach the state that the compound fault needs"
         lifecycle.report_phase(FaultPhase.NOT_REACHED, reason=reason, steps=script.steps)
         return
-    # Even a script that ended early is reported from here on, because its faults or kills have affected the cluster.
+    # The script has affected the cluster, so report a result even if the script did not run to its end.
     phase = FaultPhase.TOOK_EFFECT if all(script.verified.values()) else FaultPhase.NO_EFFECT
     lifecycle.report_phase(phase, effective=script.verified, completed=ran_to_end and bool(script.verified))
     wait_until_nodes_serve_again(lifecycle, list(ctx.nodes.values()), steps=script.steps)

@@ -1,7 +1,7 @@
-"""Provides `Script`, with which a compound fault injects simple faults, waits for events, and records its steps.
+"""Provides `Script`, which a multi-step (compound) fault uses to inject simple faults and to wait for events.
 
-Waiting methods are coroutines. They yield the number of seconds to sleep, so that a driver can run the script in real
-or in simulated time. Every wait has a timeout. Faults that are still active when the script ends are undone.
+The methods that wait are coroutines. They yield the number of seconds to sleep, so the same code can run in real or in
+simulated time. Every wait has a timeout. Faults that are still active when the script ends are undone.
 """
 
 from __future__ import annotations
@@ -71,14 +71,18 @@ def _yield_to_driver(seconds: float) -> Generator[float, None, None]:
 
 
 class Script:
-    """One execution of a compound fault. All of its random choices follow from the parameters of the fault."""
+    """Holds the state of one multi-step (compound) fault while it runs, and provides the actions for its steps.
+
+    All random choices are determined by the fault's parameters.
+    """
 
     def __init__(self, fault: Fault, controls: ClusterControls, node_ids: Collection[str]) -> None:
         self.controls = controls
         self.rng = Random(fault.parameters.get("seed", 0))  # noqa: S311 - not used for security
         self.nodes = [node for node in dict.fromkeys([*fault.parameters["order"], *node_ids]) if node in node_ids]
         self.steps: list[str] = []
-        # For each kind of injected fault, such as "held messages", this says whether a check has confirmed its effect.
+        # Maps each kind of fault that this script has checked, such as "partition", to whether it was seen to take
+        # effect.
         self.verified: dict[str, bool] = {}
         self._active_injections: list[ActiveInjection] = []
         # `_claims` holds each (node, term) pair for which the node has reported that it is the leader.
@@ -114,9 +118,9 @@ class Script:
         return [node for node in self.nodes if node not in excluded]
 
     def largest_minority(self, *excluded: str) -> list[str]:
-        """Returns as many nodes as can fail without breaking the quorum, for example 2 of 5. Skips `excluded`.
+        """Returns a largest possible minority, for example 2 nodes out of 5, chosen from the nodes not in `excluded`.
 
-        While these nodes are away, a majority needs every remaining node.
+        If the returned nodes fail, the cluster still has a majority, but needs every remaining node for it.
         """
         return self.other_nodes(*excluded)[: (len(self.nodes) - 1) // 2]
 
@@ -178,7 +182,8 @@ class Script:
         claimants = [
             node for node in responsive_nodes if terms[node] and (node, terms[node]) not in self._obsolete_claims
         ]
-        # Claims are saved to spot deposed leaders later. Term 1 is skipped, as stores without terms always report it.
+        # Remember each (leader, term), so that a deposed leader that still claims that term can be ignored later. Do
+        # not remember term 1, because a store without terms reports 1 for every leader.
         self._claims.update((node, terms[node]) for node in claimants if terms[node] > 1)
         return max(claimants, key=terms.__getitem__, default=None)
 
@@ -251,9 +256,9 @@ class Script:
                 stack.callback(partial(self.undo, active))
 
     def _verify_injection(self, injection: Injection) -> None:
-        """Checks whether a fault has taken effect.
+        """Checks whether a fault has taken effect, and records the result in `verified`.
 
-        Checks take time, so the check is skipped if the same mechanism has already worked in this script.
+        Checking takes time, so it is skipped if a fault of the same kind, such as another kill, has already worked.
         """
         if not self.verified.get(injection.mechanism) and (is_effective := injection.verify()) is not None:
             self.verified[injection.mechanism] = is_effective
@@ -261,8 +266,8 @@ class Script:
     def isolate(self, *nodes: str) -> ActiveInjection:
         """Cuts each of the nodes off from all other nodes.
 
-        Messages are held back instead of dropped. TCP would deliver them afterwards as well, but only after a backoff
-        that can last as long as the isolation did.
+        Messages are held back instead of dropped, so that they arrive as soon as the isolation ends. Dropped messages
+        would have to wait for TCP's retransmission, which can take as long as the isolation lasted.
         """
         injection = self.controls.hold_messages(list_links_to_or_from_nodes(nodes, self.nodes), None)
         active = self.track_injection(
@@ -302,7 +307,7 @@ class Script:
     def slow_down_links(self) -> ActiveInjection:
         """Delays each round trip between nodes by about one heartbeat interval, which slows down replication.
 
-        The delay is no longer than that, because elections would otherwise often end in split votes.
+        A longer delay would often make elections end in split votes.
         """
         seconds = SLOW_LINK_SHARE * self.failover_seconds
         injection = self.controls.delay_messages(list(combinations(self.nodes, 2)), seconds)
@@ -314,7 +319,7 @@ class Script:
         """Delays the messages to the leader more and more, in steps that are too small to make the leader step down."""
         step_seconds = DELAY_STEP_SHARE * self.failover_seconds
         undos = ExitStack()
-        # No test packet confirms this delay, because waiting for it would hold up the script for the whole delay.
+        # The delay is not verified, because waiting for a delayed test packet would hold up the next steps.
         active = self.track_injection(
             Injection("growing delay", undos.close, lambda: None),
             f"began to delay messages to {leader}, by up to {step_count * step_seconds * 1000:.0f} ms",
@@ -334,7 +339,10 @@ class Script:
         )
 
     def cut_power(self, *nodes: str) -> ActiveInjection:
-        """Cuts the nodes' power. Their latest writes may survive unless `controls.prepare_power_cut` came first."""
+        """Cuts the nodes' power, so that they lose their unsynced writes.
+
+        Call `controls.prepare_power_cut` beforehand. Otherwise the most recent unsynced writes may survive.
+        """
         injection = self.controls.cut_power(nodes)
         return self.track_injection(
             injection, f"cut the power of {join_with_and(nodes)}", f"started {join_with_and(nodes)}", nodes

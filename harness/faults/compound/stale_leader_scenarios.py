@@ -8,8 +8,8 @@ from splitbrain.harness.faults.compound.scenario_scripting_api import FEW_UPDATE
 # The new leader commits this many updates, which changes most keys and so makes the old leader's data stale.
 OVERWRITING_UPDATES = 15
 ROLLBACK_SECONDS = 60.0
-# Responses to the leader are delayed in this many small steps, so that the leader never misses them and steps down.
-# After the last step, the responses take longer to arrive than the cluster needs to replace its leader.
+# The delay of the responses to the leader is raised in this many small increments. A sudden large delay would make the
+# leader step down. In the end, a response takes longer to arrive than the cluster needs to elect a new leader.
 DELAY_STEP_COUNT = 14
 
 # The next two durations are fractions of a leader failover, which usually takes two or three election timeouts.
@@ -19,7 +19,10 @@ READING_SHARE = 0.3
 
 
 async def delay_responses_past_failover(script: Script) -> None:
-    """Exposes leaders that start a lease when a response arrives, instead of when its request was sent."""
+    """Delays the followers' responses, so that the leader still receives them after it has been replaced.
+
+    This finds leaders that start a lease when a response arrives, instead of when the request was sent.
+    """
     leader = await script.wait_for_stable_leader()
     await script.delay_responses(leader, DELAY_STEP_COUNT)
     script.block_outgoing(leader)
@@ -28,7 +31,11 @@ async def delay_responses_past_failover(script: Script) -> None:
 
 
 async def pause_leader_past_failover(script: Script) -> None:
-    """Exposes leaders that serve waiting reads before they check their role, and followers that obey two leaders."""
+    """Pauses the leader until it has been replaced, and then resumes it.
+
+    This finds leaders that serve queued reads without checking that they still lead. It also finds followers that obey
+    two leaders.
+    """
     leader = await script.wait_for_stable_leader()
     responses = await _hold_responses_to_leader(script, leader)
     pause = script.pause(leader)
@@ -40,7 +47,10 @@ async def pause_leader_past_failover(script: Script) -> None:
 
 
 async def stop_leader_clock_past_failover(script: Script) -> None:
-    """Exposes reads that no majority has confirmed, or that responses to earlier requests have confirmed."""
+    """Stops the leader's clock, gets the leader replaced, and then delivers old responses to it.
+
+    This finds leaders that serve reads without asking a majority, or that accept old responses as the confirmation.
+    """
     leader = await script.wait_for_stable_leader()
     responses = await _hold_responses_to_leader(script, leader)
     script.stop_clock(leader)
@@ -52,7 +62,7 @@ async def stop_leader_clock_past_failover(script: Script) -> None:
 
 
 async def roll_back_leader_wall_clock(script: Script) -> None:
-    """Exposes leases that are measured by the wall clock."""
+    """Sets the leader's wall clock back and isolates the leader, to find leases that rely on the wall clock."""
     leader = await script.wait_for_stable_leader()
     script.set_wall_clock_back(leader, ROLLBACK_SECONDS)
     script.isolate(leader)
