@@ -61,7 +61,7 @@ class Network(Protocol):
         ...
 
     def add_impairment(self, pairs: Collection[AddressPair], impairment: Impairment) -> None:
-        """Adds a packet fault, such as delay or loss, to these address pairs. Faults that they have already remain."""
+        """Adds a packet fault, such as delay or loss, to these address pairs, on top of any existing faults."""
         ...
 
     def remove_impairment(self, pairs: Collection[AddressPair], impairment: Impairment) -> None:
@@ -83,7 +83,7 @@ class Network(Protocol):
 
 @runtime_checkable
 class LossyNetwork(Network, Protocol):
-    """Extends `Network` with the loss of responses, so that operations take effect without their clients knowing."""
+    """Extends `Network` with more faults, such as dropping responses and resetting connections."""
 
     def drop_responses(self, pairs: Collection[AddressPair], allowed_packets: int) -> None:
         """Starts to drop the TCP data between these address pairs, so that clients get no responses.
@@ -107,9 +107,9 @@ class LossyNetwork(Network, Protocol):
     def send_probe_burst(
         self, pairs: Collection[AddressPair], count: int, timeout_seconds: float
     ) -> dict[AddressPair, list[ProbeArrival]]:
-        """Sends `count` probes over each pair whose addresses both exist, and returns them in order of arrival.
+        """Sends `count` test packets over each link, and returns the packets that arrived, in order of arrival.
 
-        The timeout starts when the last probe has been sent.
+        A link is skipped if one of its addresses does not exist. The timeout starts after the last packet is sent.
         """
         ...
 

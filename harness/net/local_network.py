@@ -1,11 +1,9 @@
-"""Gives local nodes their own IP addresses, and starts processes there. A daemon controls the network.
+"""Gives local nodes their own IP addresses, and starts processes at those addresses.
 
-`NamespaceNetwork` uses network namespaces, which most machines allow to any user. `ProxyNetwork` is the fallback for
-machines that forbid them, such as default containers. There each node has an address 127.0.x.n with its usual ports.
-The daemon intercepts every connect() to another address of the network, and changes the port to that of a relay for
-that pair of addresses. The target still sees the program's address as the source. A partition holds back the bytes of
-open connections until it heals, and new connections get no response in the meantime. The proxy does not affect UDP or
-the harness's own connections.
+There are two implementations, each controlled by a daemon:
+
+- `NamespaceNetwork` uses network namespaces, which most machines allow without root.
+- `ProxyNetwork` is the fallback where namespaces are forbidden, as in a default container.
 """
 
 from __future__ import annotations
@@ -107,7 +105,13 @@ class NamespaceNetwork(LocalNetwork):
 
 
 class ProxyNetwork(LocalNetwork):
-    """Uses loopback addresses, and routes the TCP connections between them through relays."""
+    """Gives each node a loopback address (127.0.x.n), and routes the TCP connections between them through a proxy.
+
+    The proxy intercepts each connect() and redirects it to a relay. The receiving node still sees the sender's own
+    address. During a partition, the relay holds back the data of open connections, and new connections hang.
+
+    UDP and the harness's own connections do not pass through the proxy.
+    """
 
     daemon_name = "the proxy daemon"
     daemon_module = "splitbrain.harness.net.proxy.tcp_proxy_daemon"

@@ -38,10 +38,11 @@ class PartitionTracker:
         self.probeable_pairs: frozenset[AddressPair] = frozenset()
 
     def find_probeable_pairs(self) -> None:
-        """Probes which address pairs can reach each other, once all nodes run and before any partition is installed.
+        """Records which address pairs can reach each other. Call this after the nodes start and before any partition.
 
-        Later, a failed probe serves as proof that a partition works. That proves nothing for a pair that was never
-        reachable, and such pairs exist: a firewall on this machine may stop nodes from contacting clients.
+        Partitions are later confirmed by checking that test packets do not arrive. That check is meaningful only on
+        links that worked before. Some links never work, for example if a local firewall stops nodes from contacting
+        clients.
         """
         all_pairs = set(self.edges_to_address_pairs(permutations(self.node_addresses, 2)))
         reachable_pairs: set[AddressPair] = set()

@@ -36,7 +36,7 @@ from splitbrain.harness.util.errors import HostError
 
 
 def create_partition_table(name: str) -> AddressPairTable:
-    """Creates an nftables table that drops all packets of the pairs in its set. Raises `HostError`."""
+    """Creates an nftables table that drops all packets between the address pairs added to it. Raises `HostError`."""
     return AddressPairTable("bridge", name, "cut", [drop_packet()], BRIDGE_CHAINS)
 
 

@@ -126,7 +126,7 @@ class NetworkInterfaces:
         return [_link_name(link) for link in self._list_links() if link.get(IFLA_MASTER) == bridge_index]
 
     def set_link_up(self, name: str) -> None:
-        """Brings an interface up without an automatic IPv6 address, through which nodes could bypass partitions."""
+        """Brings an interface up. It gets no automatic IPv6 address, because partitions block only IPv4 traffic."""
         no_automatic_address = bytes_attribute(IFLA_INET6_ADDR_GEN_MODE, bytes([IN6_ADDR_GEN_MODE_NONE]))
         ipv6_settings = nested_attribute(IFLA_AF_SPEC, nested_attribute(socket.AF_INET6, no_automatic_address))
         name_attribute = string_attribute(IFLA_IFNAME, name)

@@ -37,8 +37,8 @@ TH_PUSH = 0x08
 # needs.
 MAX_ALLOWED_PACKETS = 10_000
 
-# This matches the packets to drop: TCP segments with the PSH flag, which the last segment of each write has. So no
-# message arrives complete, while the segments that open and close connections still pass.
+# This matches TCP segments with the PSH flag. The last segment of every write carries that flag, so dropping these
+# segments keeps any message from arriving complete. Segments that open and close connections still pass.
 MATCH_TCP_PUSH = (
     load_packet_bytes(IP_PROTOCOL_OFFSET, 1),
     match_register_value(bytes([socket.IPPROTO_TCP])),

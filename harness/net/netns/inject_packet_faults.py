@@ -1,13 +1,16 @@
-"""Diverts the packets of impaired links through `packet_fault_daemon.py`, which delays, drops or corrupts them.
+"""Diverts the packets of faulty links through `packet_fault_daemon.py`, which delays, drops or corrupts them.
 
-This does the job of tc-netem(8), which many kernels lack. An nftables table of the netdev family matches the packets of
-impaired address pairs as they enter the bridge, and forwards them to an extra bridge port. That port leads to a network
-namespace that holds only the daemon's packet socket. The daemon sends packets back through the same port, so partitions
-still apply to them. All other packets take the direct path.
+This does the job of tc-netem(8), which many kernels lack. A packet on a faulty link takes these steps:
 
-A link preserves the order of its packets, except at the moment when its impairment ends: a packet on the direct path
-may then overtake one that the daemon is just sending back. The table, the port and the daemon all disappear when this
-process exits, even on SIGKILL. nft(8) shows the table like this:
+1. As it enters the bridge, an nftables rule forwards it to an extra bridge port.
+2. The daemon receives it behind that port, and applies the fault.
+3. The daemon sends it back into the bridge, where partitions still apply to it.
+
+All other packets take the direct path. When a fault ends, a packet on the direct path may overtake one that the daemon
+is just sending back.
+
+The table, the port and the daemon all disappear when this process exits, even on SIGKILL. nft(8) shows the table like
+this:
 
     table netdev NAME {
         flags owner
@@ -80,7 +83,8 @@ class ImpairmentController:
         self._table: AddressPairTable | None = None
         self._hooked_ports: set[str] = set()
         self._impairments: dict[AddressPair, list[Impairment]] = {}
-        # Traffic of these pairs goes through the daemon: they have a fault, or packets still queued from one.
+        # Traffic between these address pairs goes through the daemon. A pair stays in the set after its fault ends,
+        # until the daemon has sent all of its queued packets.
         self._diverted_pairs: set[AddressPair] = set()
         self._has_draining_pairs = threading.Event()
         self._lock = threading.RLock()
@@ -169,10 +173,10 @@ class ImpairmentController:
         return {(source, target) for source, target in json.loads(reply)}
 
     def _poll_drained_pairs(self, daemon: subprocess.Popen[bytes]) -> None:
-        """Runs in a thread, and takes links off the detour through the daemon once they no longer need it.
+        """Runs in a thread, and stops routing a link through the daemon once that is no longer needed.
 
-        A link needs the detour while it has a fault, or while the daemon still holds packets of it. If the daemon has
-        died, all links are taken off.
+        That is the case when the link's faults have ended, and the daemon has sent all of the link's queued packets. If
+        the daemon has died, all links go back to the direct path.
         """
         while self._daemon is daemon:
             self._has_draining_pairs.wait(IDLE_POLL_INTERVAL_SECONDS)
@@ -194,7 +198,7 @@ class ImpairmentController:
         return self._table
 
     def hook_new_bridge_ports(self) -> None:
-        """Attaches the nftables rule that diverts packets to any ports that were newly added to the bridge."""
+        """Makes packet faults work on newly added bridge ports, by adding an nftables chain for each port."""
         with self._lock:
             if not self._table:
                 return
@@ -237,7 +241,7 @@ class ImpairmentController:
 
 
 def _max_impairment_delay_seconds(impairment: Impairment) -> float:
-    """Returns the longest time by which an impairment delays a packet that it neither drops nor holds."""
+    """Returns the longest delay that a packet fault can add through latency, jitter and its bandwidth limit."""
     delay_seconds = impairment.get("delay", 0.0) + impairment.get("jitter", 0.0)
     if "rate" in impairment:
         delay_seconds += packet_fault_daemon.MAX_QUEUE_SECONDS
@@ -269,8 +273,9 @@ def _open_packet_socket() -> socket.socket:
         interfaces.await_carrier(DAEMON_INTERFACE_NAME)
     packet_socket = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(ETH_P_ALL))
     packet_socket.bind((DAEMON_INTERFACE_NAME, ETH_P_ALL))
-    # Linux does not compute checksums for packets on a veth pair, and flags them instead. With this option, each frame
-    # carries that flag in a virtio header. So a frame that the daemon sends on is not rejected for its checksum.
+    # On a veth pair, Linux skips computing checksums, and only marks the packet as not needing a check. This option
+    # preserves that mark in a virtio header. Without the mark, the receiver would reject the frames that the daemon
+    # forwards.
     packet_socket.setsockopt(SOL_PACKET, PACKET_VNET_HDR, 1)
     packet_socket.setsockopt(SOL_PACKET, PACKET_IGNORE_OUTGOING, 1)
     packet_socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)

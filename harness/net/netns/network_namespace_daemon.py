@@ -1,8 +1,10 @@
-"""The network namespace daemon: it creates a namespace for each address on one bridge, and starts local nodes there.
+"""Implements the daemon that gives each local node a network namespace on a shared bridge, and starts it there.
 
 `harness/net/local_network.py` starts this daemon with a control socket as its standard input. The daemon is PID 1 of a
-new PID namespace. It exits when the harness does, and the kernel then kills all other processes in that namespace, even
-those that have daemonized. The start of a run waits for the daemon, so it may import only the standard library and the
+new PID namespace, and exits when the harness does. The kernel then kills all other processes in that namespace, even
+those that have daemonized.
+
+Every run waits for this daemon to start, so its imports must be fast. It may import only the standard library and the
 modules that `bridge_network.py` and `harness/process/run_in_forked_child.py` need.
 """
 
@@ -61,7 +63,10 @@ class NamespaceDaemon(ReapingRpcServer):
         self.send_reply(RpcReply(STATUS_REPLY_ID, (self._network.mechanism, SUBNET_PREFIX)))
 
     def handle_rpc_call(self, call: RpcCall, fds: list[int]) -> Any:
-        """Starts programs and adds addresses in the main thread, in order. Runs each other call in its own thread."""
+        """Handles one call from the harness.
+
+        `start_program` and `add_address` run in order in the main thread. Any other call gets a thread of its own.
+        """
         if call.method == "start_program":
             return self._start_program(call, fds)
         if call.method == "add_address":

@@ -140,9 +140,10 @@ class AddressPairTable:
         chains: Iterable[NftablesChain],
         condition: Sequence[bytes] = (),
     ) -> None:
-        """Creates the table with an empty set. Each chain gets one rule: `condition`, the set lookup, and `action`.
+        """Creates the table, with an empty set of address pairs.
 
-        `condition` and `action` are nftables expressions. Packets that do not match `condition` are not counted.
+        Each chain gets the same rule: if a packet matches `condition` and its addresses are in the set, apply `action`.
+        Both arguments are nftables expressions. The set counts the matching packets of each pair.
         """
         self.name = name
         self._family = FAMILY_NUMBERS[family]
@@ -162,9 +163,9 @@ class AddressPairTable:
         except NetlinkError as error:
             if error.code not in {errno.EINVAL, errno.EOPNOTSUPP}:
                 raise
-            # The flag NFT_TABLE_F_OWNER makes the kernel delete the table when this process dies. Kernels before 5.12
-            # reject it, so the table is created without it. If this process is then killed, the next run deletes the
-            # table, in `remove_orphaned_tables`.
+            # Kernels before 5.12 reject NFT_TABLE_F_OWNER, the flag that deletes the table when this process dies. So
+            # retry without the flag. If this process is then killed, `remove_orphaned_tables` deletes the table in the
+            # next run.
             self._commit_transaction([*self._build_table_requests(0), *chain_requests])
 
     def _build_table_requests(self, table_flags: int) -> list[NetlinkMessage]:

@@ -1,11 +1,12 @@
-"""Delays, drops, duplicates, reorders and corrupts the packets that `inject_packet_faults.py` diverts to this process.
+"""Delays, drops, duplicates, reorders and corrupts the packets that `inject_packet_faults.py` sends to this process.
 
     python -m splitbrain.harness.net.netns.packet_fault_daemon PACKET_SOCKET_FD
 
-The daemon inherits an open packet socket, so it needs no privileges. Each line on standard input is a JSON list
-[[source, target, [impairment, ...]], ...] of all diverted address pairs. The daemon replies to each line with the list
-of drained pairs, which can return to the direct path. A fault waits for this daemon to start, so it may import only a
-small part of the standard library.
+The daemon inherits an open packet socket, so it needs no privileges. It must start quickly, because a fault is waiting
+for it. So it may import only a small part of the standard library.
+
+Each line on standard input lists all links and their faults, as JSON: [[source, target, [impairment, ...]], ...]. The
+daemon replies with the links that no longer need it, because they have neither faults nor queued packets.
 
 An impairment is a JSON object with some of these keys:
 
@@ -41,8 +42,8 @@ ETH_HLEN = 14
 IP_HEADER_OFFSET = VIRTIO_NET_HDR_BYTES + ETH_HLEN
 IP_PROTOCOL_OFFSET = IP_HEADER_OFFSET + 9
 IP_ADDRESS_PAIR = slice(IP_HEADER_OFFSET + 12, IP_HEADER_OFFSET + 20)
-# `corrupt_frame` damages a byte from this offset on, which spares the addresses and ports. In a UDP datagram, the
-# payload starts here. In a TCP segment, the rest of the TCP header comes first.
+# `corrupt_frame` picks a byte after this offset, so that the addresses and ports stay intact. The offset is the start
+# of a UDP payload. In a TCP segment, it lies inside the TCP header, after the ports.
 UDP_PAYLOAD_OFFSET = IP_HEADER_OFFSET + 20 + 8
 TCP_DATA_OFFSET_BYTE = 12
 
@@ -79,9 +80,10 @@ class ImpairedLink:
         self._is_in_loss_burst = False
 
     def set_impairments(self, impairments: list[Impairment], now: float) -> list[bytes]:
-        """Replaces the faults of this link. Returns the frames that the caller must send now.
+        """Replaces the faults of this link, and returns the frames that the caller must send now.
 
-        Some faults hold frames back for as long as they last. Those frames are returned when the last such fault ends.
+        A `held` or `held_connection` fault keeps frames in a buffer. Once no such fault is left, the buffered frames
+        are returned.
         """
         if impairments != self._impairments:
             self._impairments = impairments
@@ -183,8 +185,8 @@ def corrupt_frame(frame: bytes, rng: Random) -> bytes:
         offset = len(frame) - 1
     corrupted = bytearray(frame)
     corrupted[offset] ^= 0xFF
-    # The virtio header may have a flag that makes the receiver skip verifying the checksum. The header is cleared, so
-    # that the receiver notices the damage.
+    # Clear the virtio header, because it may tell the receiver to skip the checksum test. The receiver would then
+    # accept the corrupted byte.
     corrupted[:VIRTIO_NET_HDR_BYTES] = bytes(VIRTIO_NET_HDR_BYTES)
     return bytes(corrupted)
 

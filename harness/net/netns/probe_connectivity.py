@@ -31,7 +31,8 @@ SEQUENCE_NUMBER_BYTES = 4
 BURST_PROBE_BYTES = 200
 MAX_PROBE_BYTES = 256
 
-# EPERM means that a local nftables rule dropped the datagram. The others occur while a namespace is being torn down.
+# These errors from sendto() just mean that the probe was lost. EPERM occurs if a local nftables rule drops the
+# datagram. The remaining errors occur while a network namespace is being removed.
 UNDELIVERABLE_ERRORS = {errno.EPERM, errno.ENETUNREACH, errno.EHOSTUNREACH, errno.ENETDOWN, errno.ECONNREFUSED}
 
 
@@ -104,9 +105,10 @@ class NetworkProber:
 
     @contextmanager
     def _open_temporary_sockets(self, pairs: Collection[AddressPair]) -> Iterator[dict[str, socket.socket]]:
-        """Yields a newly opened socket for each address in `pairs` that exists.
+        """Opens a new socket at each IP address in `pairs`, for the duration of a `with` block.
 
-        A slow measurement uses these instead of the shared sockets, so that other probes need not wait for it.
+        Addresses whose node is gone are skipped. Slow measurements use these sockets, because using the permanent ones
+        would make all other probes wait.
         """
         addresses = {address for pair in pairs for address in pair}
         with self._lock:

@@ -1,8 +1,10 @@
-"""Moves this process into new user, network, mount and PID namespaces. Most machines allow that to any user.
+"""Moves this process into new user, network, mount and PID namespaces. On most machines, that does not need root.
 
-When PID 1 of a PID namespace exits, the kernel kills all other processes in it, so not even a daemon can outlive this
-process. User and group ids map to themselves: a program that appeared to be root, but lacked root's privileges, would
-behave differently than it does outside.
+When PID 1 of a PID namespace exits, the kernel kills all other processes in it. So not even a daemon can outlive this
+process.
+
+The user keeps the same uid and gid inside the namespace, instead of becoming root. That way, programs behave as they do
+outside.
 """
 
 from __future__ import annotations
@@ -65,7 +67,10 @@ def _translate_namespace_error(message: str) -> Iterator[None]:
 
 
 def _enter_user_namespace() -> None:
-    """Enters a new user namespace. A child that stays outside writes the id maps; see user_namespaces(7)."""
+    """Enters a new user namespace.
+
+    A helper process stays outside the namespace, and sets up its uid and gid maps from there; see user_namespaces(7).
+    """
     ready_read_fd, ready_write_fd = os.pipe()
     mapper_pid = os.fork()
     if not mapper_pid:
@@ -109,7 +114,7 @@ def _try_write_file(path: str, content: str) -> bool:
 
 
 def _advice_for_allowing_namespaces() -> str:
-    """Returns the end of an error message that explains how to allow namespaces here, or "" if that is unknown."""
+    """Returns advice on how to enable namespaces on this machine, to append to an error message. It may be empty."""
     advice = ""
     for name, (restricting_value, allowing_value) in RESTRICTING_SYSCTLS.items():
         if _read_sysctl(name) == restricting_value:

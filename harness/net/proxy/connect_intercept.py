@@ -63,8 +63,8 @@ class ConnectListener(SeccompListener):
             if address is None or b"TCP" not in os.getxattr(f"/proc/{call.thread_id}/fd/{fd}", "system.sockprotoname"):
                 return ConnectCall(call)
         except PermissionError:
-            # The target address cannot be read from the caller's memory, but its length is known. If no IP address has
-            # that length, the call needs no redirection and may proceed.
+            # The caller's memory is not readable, so only the size of the connect() address is known. If that size
+            # rules out an IPv4 or IPv6 address, the connect() needs no redirection and may proceed.
             if sockaddr_bytes not in {SOCKADDR_IN_BYTES, SOCKADDR_IN6_BYTES, SOCKADDR_STORAGE_BYTES}:
                 return ConnectCall(call)
             self.fail_call(call, errno.EACCES)

@@ -2,9 +2,12 @@
 
     python -m splitbrain.harness.net.proxy.force_source_ip ADDRESS SUBNET MODULE
 
+Partitions block traffic by IP address. So a client must connect from the right address to be on its node's side of a
+partition.
+
 The module runs in a child process. This process intercepts each connect() of the child and its descendants, and binds
-the socket before the call proceeds. So clients of containers stay on their node's side of a partition, even if they use
-a C library or start another program. No privileges are needed.
+the socket before the call proceeds. That works even if the client uses a C library or starts another program, and it
+needs no privileges.
 """
 
 from __future__ import annotations
@@ -69,7 +72,7 @@ def _run_module_as_main(module: str) -> None:
 
 
 def _bind_sockets_until_exit(listener: ConnectListener, source_address: str, subnet: ipaddress.IPv4Network) -> None:
-    """Binds each socket that connects to the subnet, until all processes under the seccomp filter have exited."""
+    """Makes every intercepted connection to `subnet` come from `source_address`, until all child processes exit."""
     with suppress(EOFError):
         while True:
             select.select([listener.fd], [], [])
@@ -80,7 +83,10 @@ def _bind_sockets_until_exit(listener: ConnectListener, source_address: str, sub
 
 
 def _bind_next_socket(listener: ConnectListener, source_address: str, subnet: ipaddress.IPv4Network) -> None:
-    """Serves one connect() call. Raises `PermissionError` after failing a call whose address cannot be read."""
+    """Handles one intercepted connect(): if its target is in `subnet`, binds the socket to `source_address` first.
+
+    If the caller's memory cannot be read, makes the connect() fail and raises `PermissionError`.
+    """
     connect = listener.receive_connect()
     if connect is None:
         return
@@ -88,8 +94,8 @@ def _bind_next_socket(listener: ConnectListener, source_address: str, subnet: ip
         try:
             bind_intercepted_socket(connect, source_address)
         except OSError as error:
-            # Usually the caller has been killed, or has closed the socket. If not, its connection would come from the
-            # wrong address and bypass the partitions, so the call must not proceed.
+            # The socket could not be bound, usually because the caller was killed or has closed it. Make the connect()
+            # fail, because a connection from the wrong address would bypass the partitions.
             listener.fail_call(connect.call, error.errno or errno.EINVAL)
             return
     listener.continue_call(connect.call)

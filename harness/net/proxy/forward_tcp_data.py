@@ -27,16 +27,19 @@ LINGER_WITH_ZERO_TIMEOUT = struct.pack("=ii", 1, 0)
 
 
 class ResponseDropper:
-    """Makes the proxy hold back responses, after letting the first `allowed_chunks` chunks of data through.
+    """Lets a number of reads from a socket ("chunks") pass through the proxy, and holds back all later data.
 
-    A chunk is what one read from a socket returns. Several links can share one dropper, and so share that allowance.
+    If several links share one dropper, `allowed_chunks` is the total for all of them.
     """
 
     def __init__(self, allowed_chunks: int) -> None:
         self._remaining_chunks = allowed_chunks
 
     def should_withhold_chunk(self, chunk: Chunk) -> bool:
-        """Returns whether to hold back this chunk, and counts it. A chunk that signals a close or a reset passes."""
+        """Returns whether to hold back this chunk of data. Each call with data uses up one of the allowed chunks.
+
+        The end of a stream and a connection reset are not held back, and do not count.
+        """
         if not chunk:
             return False
         self._remaining_chunks -= 1
@@ -77,9 +80,9 @@ class ProxyLink:
         self._resume_stalled_streams()
 
     def hold_largest_stream(self) -> None:
-        """Holds back the data of one connection on this link, preferably the one that replicates data.
+        """Stalls one TCP connection on this link, preferably the one that replicates the store's data.
 
-        That is assumed to be the connection that carries the largest of the next few messages.
+        To guess which one that is, it watches the next few messages and picks the connection with the largest.
         """
         self._picker = ConnectionPicker()
         self._resume_stalled_streams()

@@ -1,8 +1,7 @@
 """Starts programs whose connect() calls are intercepted, and makes sure that none of them outlives the proxy daemon.
 
-The proxy has no PID namespace whose end would kill all processes. Instead, each program dies with the process that
-started it (PR_SET_PDEATHSIG). Descendants that daemonize do not inherit that setting. They become children of the
-nearest subreaper (PR_SET_CHILD_SUBREAPER), which kills them before it exits.
+Each program is killed when its parent dies (PR_SET_PDEATHSIG). A program's own children do not inherit that setting. So
+the proxy adopts them when they are orphaned (PR_SET_CHILD_SUBREAPER), and kills them before it exits.
 """
 
 from __future__ import annotations

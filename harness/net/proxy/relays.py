@@ -1,12 +1,12 @@
 """Implements the proxy's TCP relays. Each relay forwards one source address's connections to one target port.
 
-To the connecting program, a relay must behave like the real target behind a real network. So it refuses connections
-whenever the target does. During a partition in either direction, it ignores SYN packets, so connect() hangs.
+A relay must behave like the real target on a real network:
 
-When the partition heals, TCP's exponential backoff could keep clients waiting for a long time. So the relay connects to
-each waiting client, and TCP merges the two attempts into one connection (simultaneous open, RFC 9293).
+- It refuses connections whenever the target does.
+- During a partition in either direction, it ignores SYN packets, so connect() hangs.
+- When the partition ends, it completes those hanging calls at once (see `connect_to_waiting_client`).
 
-Delays apply only to the data (`forward_tcp_data.py`), not to the TCP handshake.
+Delay faults apply only to the data (`forward_tcp_data.py`), not to the TCP handshake.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ def list_syn_sent_sockets() -> dict[SocketAddress, list[SocketAddress]]:
 
 
 def _parse_proc_net_address(text: str) -> SocketAddress:
-    """Parses a hexadecimal ADDRESS:PORT of /proc/net/tcp. Of an IPv6 address, it takes the mapped IPv4 address."""
+    """Parses a hexadecimal ADDRESS:PORT from /proc/net/tcp. An IPv6 address is cut down to its last four bytes."""
     address, port = text.split(":")
     return socket.inet_ntoa(struct.pack("=I", int(address[-8:], 16))), int(port, 16)
 
@@ -67,8 +67,8 @@ class TcpRelay:
         self._target = target
         self._forward_link = forward_link
         self._return_link = return_link
-        # The relay connects to the target before it accepts a client, to learn whether the target refuses. These are
-        # the connections that still wait for their client, each as (time opened, socket).
+        # The relay connects to the target before it accepts a client, to learn whether the target refuses connections.
+        # This queue holds each such connection, as (time opened, socket), until its client is accepted.
         self._prepared_connections: deque[tuple[float, socket.socket]] = deque()
         self._is_partitioned = False
         self._has_waiting_clients = False
@@ -107,7 +107,8 @@ class TcpRelay:
         It fills the listener's accept queue. While that is full, the kernel ignores SYN packets.
         """
         self._loop.set_reader(self._listener.fileno(), None)
-        # `listen(0)` shrinks the accept queue to one entry, so that a single dummy connection fills it.
+        # Fill the accept queue, so that the kernel ignores further SYNs. After `listen(0)`, one dummy connection is
+        # enough for that.
         self._listener.listen(0)
         filler = _configure_relay_socket(socket.socket())
         filler.connect_ex(self.listen_address)
@@ -161,10 +162,11 @@ class TcpRelay:
         return True
 
     def connect_to_waiting_client(self, client_address: SocketAddress) -> None:
-        """Completes a client's connect() that has been hanging since a partition, without waiting for TCP to retry.
+        """Completes a client's connect() that has been hanging since a partition.
 
-        The relay connects to the client's socket. When two sockets connect to each other, TCP makes one connection of
-        that (simultaneous open).
+        Without this, the client would wait for its next SYN retransmission, which can take long. So the proxy connects
+        to the client's socket from its own side. TCP merges the two attempts into one connection ("simultaneous open",
+        RFC 9293).
         """
         client_socket = _configure_relay_socket(socket.socket())
         client_socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
@@ -191,10 +193,10 @@ def _configure_relay_socket(connection: socket.socket) -> socket.socket:
 
 
 def _start_connecting(connection: socket.socket, address: SocketAddress) -> int:
-    """Starts to connect a non-blocking socket. Returns an errno(3) value if that has already failed, or else 0.
+    """Starts to connect a non-blocking socket. Returns 0, or an errno(3) value if the connection failed at once.
 
-    A result of 0 could mean that the handshake is still going on. On the loopback interface that is rare, so a refused
-    connection is nearly always reported here.
+    On the loopback interface, the handshake nearly always finishes immediately. So a refused connection is nearly
+    always reported here.
     """
     error_number = connection.connect_ex(address)
     if error_number == errno.EINPROGRESS:
@@ -253,7 +255,10 @@ class RelayNetwork:
                 self.link_for_pair(pair).remove_delay(impairment.get("delay", 0.0), impairment.get("jitter", 0.0))
 
     def drop_responses(self, pairs: Iterable[AddressPair], allowed_packets: int) -> None:
-        """Implements `LossyNetwork.drop_responses`. The proxy sees no packets, so it counts socket reads instead."""
+        """Holds back the data on these links, so that clients get no responses; see `LossyNetwork.drop_responses`.
+
+        The proxy cannot see packets, so `allowed_packets` is the number of socket reads that still pass.
+        """
         if self._pairs_dropping_responses:
             raise OSError(errno.EBUSY, "responses are already being dropped")
         self._pairs_dropping_responses = list(pairs)
@@ -281,13 +286,12 @@ class RelayNetwork:
         return {pair: link.blocked_count for pair, link in self._links.items() if link.is_partitioned}
 
     def prepare_relay_port(self, source: str, target: str, port: int) -> int:
-        """Returns the local port to which a program's connect() to `target` and `port` must be redirected.
+        """Returns the port of the relay that forwards connections from `source` to `target` and `port`.
 
-        A relay listens there, and forwards the connection. Raises `OSError` if the real target refuses connections.
-
-        `port` may already be a relay's port. That is because a redirection overwrites the port in the program's memory,
-        where the program may read it again or pass it on to other nodes. Such a port is first translated back.
+        Creates the relay if needed. Raises `OSError` if the real target refuses connections.
         """
+        # Redirecting a connect() overwrites the port in the program's memory, and the program may later reuse that
+        # relay port or pass it to other nodes. Translate such a port back to the real one.
         port = self._target_ports_by_relay_address.get((target, port), port)
         relay = self._relays.get((source, target, port))
         if relay is None:

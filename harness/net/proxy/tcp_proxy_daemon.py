@@ -65,7 +65,10 @@ class ProxyDaemon(ReapingRpcServer):
     """Serves the calls of `ProxyNetwork`."""
 
     def __init__(self, control_socket: socket.socket, subnet_prefix: str, open_file_limits: tuple[int, int]) -> None:
-        """Creates the daemon. Programs start with `open_file_limits` instead of the daemon's raised limits."""
+        """Creates the daemon.
+
+        `open_file_limits` is the original RLIMIT_NOFILE. The daemon raises its own limit, but nodes get the original.
+        """
         super().__init__(control_socket)
         self._relays = RelayNetwork(self.loop)
         self._subnet_prefix = subnet_prefix
