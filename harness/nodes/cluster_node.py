@@ -59,7 +59,10 @@ class NodeRuntime(Protocol):
 
     @property
     def pid(self) -> int:
-        """Returns the host's pid of the node's latest top-level process, or 0 if there is none or it is hidden."""
+        """Returns the pid of the node's latest top-level process, as seen from this machine.
+
+        Returns 0 if there is no such process, or if its pid cannot be seen from here.
+        """
         ...
 
     @property
@@ -130,7 +133,8 @@ class ClusterNode:
         self.was_damaged = False
         # Each of these functions undoes damage to a file. They are called once the node has exited by itself.
         self.file_repairs: list[Callable[[], object]] = []
-        # The adapter may write files in these periods before the node's starts, given in nanoseconds since the epoch.
+        # Before each start of the node, the adapter may write files for it. This list holds the (begin, end) of each
+        # such period, in nanoseconds since the epoch.
         self._preparation_periods_ns: list[tuple[int, int]] = []
         self._before_start = before_start
         self._faults_allowing_exit: set[str] = set()
@@ -182,8 +186,8 @@ class ClusterNode:
     def claim_unexpected_exit(self) -> bool:
         """Checks whether the node has exited, and marks it as down if so. Returns True if no fault explains the exit.
 
-        Noticing the exit and looking for a fault that allows it happen under one lock. Otherwise, that fault could end
-        between the two steps (restart the node and call `forbid_exit`), and the exit would wrongly count as unexpected.
+        Both checks happen under one lock. Otherwise a fault that caused the exit could end between them, and the exit
+        would wrongly count as unexpected.
         """
         with self._lock:
             if self.is_down or self.runtime.exit_status() is None:
@@ -223,12 +227,12 @@ class ClusterNode:
     def repair_files(self) -> None:
         """Undoes the damage that faults have done to the files of a node that is down, as far as that is possible."""
         while self.file_repairs:
-            # A repair that fails leaves the node damaged, which the analysis expects anyway.
+            # Ignore a failed repair. The final checks already allow for this node having damaged files.
             with suppress(OSError):
                 self.file_repairs.pop()()
 
     def has_written_file(self, path: Path) -> bool:
-        """Returns whether the node itself was the last to change a file, and not its adapter before a start."""
+        """Returns whether the file was last modified by the node, rather than by the adapter's set-up code."""
         try:
             modified_ns = path.stat().st_mtime_ns
         except FileNotFoundError:
