@@ -162,7 +162,8 @@ class DaemonProcess:
         _, _, credentials = ancillary[0]
         translated_pid, _, _ = UCRED.unpack(credentials)
         if reply.call_id == STATUS_REPLY_ID:
-            # The daemon may have forked, so its real pid is taken from the credentials of its status message.
+            # The daemon may have forked since it was started. So take its pid from the credentials that the kernel
+            # attached to this message.
             self.pid = translated_pid
         if reply.result_pid is not None:
             reply.result = translated_pid

@@ -57,7 +57,10 @@ def run_module_main(module: ModuleType) -> int | None:
 
 
 def _exec_node_command(command: Sequence[str]) -> None:
-    """Replaces this process with a command. Calls `seccomp_launcher.py` directly, to avoid starting another Python."""
+    """Replaces this process with the given command.
+
+    If the command is `seccomp_launcher.py`, its `main` is called directly, which avoids starting another Python.
+    """
     match command:
         case [sys.executable, "-I", "-S", seccomp_launcher.__file__, *arguments]:
             seccomp_launcher.main(*arguments)
@@ -101,14 +104,15 @@ def start_forked_child(main: MainFunction, stdio_fds: Sequence[int], prepare: Ca
                     error_writer.write(format_os_error(error).encode(errors="replace"))
                     os._exit(node_init_process.EXIT_NOT_STARTED)
                 _run_main_and_exit(main)
-        # The child writes to this pipe only if its set-up fails, and otherwise closes it. This read waits for either.
+        # Wait until the child has finished its set-up. On failure it writes an error message to the pipe. On success it
+        # just closes the pipe.
         if error_message := error_reader.read():
             raise HostError(f"{sys.executable} cannot be started: {error_message.decode()}")
     return pid
 
 
 def _detach_from_parent(stdio_fds: Sequence[int]) -> None:
-    """Leaves the parent's session and event loop, and closes all files but the new standard streams."""
+    """Gives a forked child its own session and standard streams, and closes all other inherited files."""
     gc.freeze()
     signal.set_wakeup_fd(-1)
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)

@@ -71,7 +71,10 @@ def restore_default_signal_handlers() -> None:
 
 
 def install_filter_from_socket(socket_path: str, program: str) -> None:
-    """Installs the filter that arrives on the socket, and sends back its listener or the kernel's error."""
+    """Reads a seccomp filter from the socket and installs it.
+
+    Sends back the file descriptor for receiving the intercepted calls, or an error if the kernel rejects the filter.
+    """
     if socket_path == STANDARD_INPUT:
         channel = socket.socket(fileno=os.dup(0))
         with open(os.devnull, "rb") as devnull:

@@ -1,4 +1,4 @@
-"""Describes in a few lines of text which faults and crash points have been tried on a store, and which have not."""
+"""Describes in a few lines of text which faults have been tried on a store, and which have not."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""Finds the Raft messages that caused a simulated node's last step, by following the trace's causal links backwards.
+"""Finds the chain of Raft messages that led to the last action of a simulated node.
 
-Only simulated runs have a trace. sim/trace.py describes its format.
+The chain is read from the run's trace, in which each record lists its causes (see sim/trace.py). Only simulated runs
+have a trace.
 """
 
 from __future__ import annotations

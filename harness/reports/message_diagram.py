@@ -209,8 +209,8 @@ def _format_message_statistics(run: RunFiles) -> str:
     Maelstrom users compare their programs by these numbers.
     """
     message_count = sum(CLIENTS_LANE not in _source_and_target_lanes(message) for message in _iter_run_messages(run))
-    # The reads after the last update only wait for the nodes to converge. Counting them as operations would make the
-    # number of messages per operation look too low, so the count stops at the last update.
+    # Count operations only up to the last write. The reads after it merely wait for the nodes to converge, and would
+    # make the number of messages per operation look too low.
     update_numbers = (
         number
         for number, operation in enumerate(run.operations, start=1)

@@ -1,4 +1,4 @@
-"""Builds the table that lists a store's roles with their nodes, and the faults that have hit each role."""
+"""Builds a report's table of the kinds of node in a store (its roles), and of the faults that hit each kind."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from splitbrain.harness.topology import RoleLayout
 
 
 class RoleRow(msgspec.Struct, frozen=True):
-    """One role. `fault_counts` has an entry for each of the table's fault types."""
+    """The table row for one kind of node, such as "db". `fault_counts` has one number per fault type in the table."""
 
     name: str
     nodes: tuple[str, ...]

@@ -120,7 +120,7 @@ class RunFiles(msgspec.Struct):
 
     @property
     def roles(self) -> list[RoleLayout]:
-        """Returns the roles that the adapter has declared, or [] for a store without roles."""
+        """Returns the kinds of node in the store, such as "app" and "db", or [] if the adapter declares none."""
         return msgspec.convert(self.stored_plan.get("roles", []), list[RoleLayout])
 
     @property
@@ -152,10 +152,7 @@ class RunFiles(msgspec.Struct):
 
     @property
     def log_clock_start_ns(self) -> int | None:
-        """Returns the time at which the run started, on the clock that the nodes' log lines are stamped with.
-
-        Returns None if the log lines have no timestamps.
-        """
+        """Returns the run's start time on the clock that is used for log lines, or None if they have no timestamps."""
         return next((event["clock"] - event["t"] for event in self.events_of_kind(LOG_TIMES_START_EVENT)), None)
 
     @property
@@ -249,8 +246,8 @@ def list_elections(run: RunFiles, role: str | None = None) -> list[NodeInterval]
 def _find_verdict_of_finding(verdicts: list[dict[str, Any]], finding: Finding) -> dict[str, Any] | None:
     """Returns the checker's full verdict for a finding that reports an invalid history.
 
-    A finding has no reference to its verdict. So this looks for a verdict with the same explanation, or failing that,
-    for one about the same workload.
+    A finding does not say which verdict it came from. So this looks for a verdict with the same explanation. If there
+    is none, it takes a verdict about the same workload.
     """
     identifiers = (finding.evidence, finding.subject)
     return max(

@@ -147,8 +147,8 @@ def _may_have_observed(observer: RecordedOperation, update: RecordedOperation) -
     else:
         observed = None
     if update.invocation.f == "add" and type(observed) is int:
-        # A read of a counter returns only the sum. There is no way to tell whether this increment is part of it, so the
-        # read may have observed it.
+        # A read of a counter returns only the sum, which does not show whether it includes this increment. So assume
+        # that it may.
         return True
     if isinstance(observed, list):
         return written in observed

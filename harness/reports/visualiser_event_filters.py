@@ -151,7 +151,7 @@ def _query_violation(run: RunFiles, startup_end_ns: int) -> ChapterQuery | None:
             return False
         if focus_index and entry_filter.matches_event(event):
             return True
-        # A run heals all faults when it stops at a violation. The animation omits these heals.
+        # When a run stops at a violation, it ends all active faults. The animation does not show that clean-up.
         is_final_heal = event.kind == "fault" and not event.fields["begins"] and event.at_ns >= violation_ns - 1
         return event.kind not in ROUTINE_EVENT_KINDS and not is_final_heal
 

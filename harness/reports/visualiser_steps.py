@@ -127,7 +127,7 @@ EventFields = Mapping[str, Any]
 
 
 class ClusterStateTracker:
-    """Applies events to a model of all nodes, and captures that model as steps for the visualiser."""
+    """Tracks the state of all nodes while a run's events are replayed, and creates the animation's frames from it."""
 
     def __init__(self, node_ids: Sequence[str], entry_labels: EntryLabels) -> None:
         self.nodes = {node_id: DisplayedNode(node_id) for node_id in node_ids}
@@ -172,9 +172,9 @@ class ClusterStateTracker:
         return handler(self.nodes.get(event.node) or DisplayedNode(""), event.fields)
 
     def capture_step(self, event: VisualiserEvent, narration: Narration, focus_index: int) -> VisualiserStep:
-        """Returns a step with the current state of all nodes.
+        """Returns one frame of the animation, which shows the current state of all nodes.
 
-        The step shows the log entries around `focus_index`, or the ends of the logs if `focus_index` is 0.
+        The frame shows the Raft log entries around `focus_index`, or the last entries if `focus_index` is 0.
         """
         if focus_index:
             last_visible_index = focus_index + VISIBLE_LOG_ENTRIES // 3

@@ -167,7 +167,7 @@ def _prepare_plan_adapter(
 
 
 def _require_same_nodes(plan: Plan, adapter: PreparedAdapter) -> None:
-    """Raises `UsageError` if the adapter's roles have changed since a stored plan was made."""
+    """Raises `UsageError` if the adapter now defines other nodes than it did when the run was planned."""
     nodes = adapter.capabilities.describe_topology(number_nodes(plan.nodes)).node_ids
     if nodes != plan.node_ids:
         raise UsageError(

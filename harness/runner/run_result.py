@@ -62,7 +62,7 @@ class RunResult(msgspec.Struct):
     crash_points: list[PointSummary] = []
     # `coverage` says which faults this and earlier runs have tried. Only `--faults chaos` on real nodes sets it.
     coverage: SearchCoverage | None = None
-    # These two fields are empty unless the store has roles.
+    # These two fields are empty unless the store has several kinds of node (roles).
     roles: list[RoleLayout] = []
     faults_by_role: FaultsByRole = {}
 

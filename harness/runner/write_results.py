@@ -167,7 +167,7 @@ def _violation_timeline_line(at_ns: int, node: str, rule: str, evidence: str) ->
 
 
 def _write_replay_files(folder: RunFolder, scenario: Scenario, log: RunLog, result: RunResult) -> None:
-    """Writes the schedule or the scenario from which `replay` repeats the run."""
+    """Writes the files that `splitbrain replay` needs to repeat the run: schedule.json, scenario.json or both."""
     is_deterministic = log.capabilities.is_deterministic
     if not is_deterministic and not log.extended_for:
         # schedule.json is rewritten, because faults may have been postponed or prolonged during the run.

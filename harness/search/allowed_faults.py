@@ -60,9 +60,9 @@ def excluded_fault_types(plan: Plan, unavailable_types: Collection[str] = ()) ->
 
 
 def allowed_fault_kinds(plan: Plan, unavailable_types: Collection[str] = ()) -> dict[str, list[str]]:
-    """Maps each allowed fault type, such as `kill`, to its allowed kinds, such as `kill:leader`.
+    """Maps each allowed fault type, such as `kill`, to its allowed variants, such as `kill:leader`.
 
-    A kind that is listed twice is tried twice as often.
+    A variant that is listed twice is tried twice as often.
     """
     if CHAOS not in plan.faults:
         return _group_named_kinds_by_type(plan)
@@ -187,7 +187,7 @@ def _list_default_kinds(fault_type: str) -> list[str]:
 
 
 def _list_distinct_kinds(fault_type: str, node_count: int) -> list[str]:
-    """Returns the default kinds of a fault type, such as `kill:leader`, that suit a cluster of this size.
+    """Returns the default variants of a fault type, such as `kill:leader`, that suit a cluster of this size.
 
     If several names mean the same fault in this cluster, only the first is returned.
     """

@@ -60,7 +60,8 @@ FAULTS_PER_MIXTURE = 3
 # A fault type that has never had any effect is chosen this many times less often. For example, stalling the disk has no
 # effect on a store that never calls fsync.
 NO_EFFECT_WEIGHT = 10
-# Faults that the user has explicitly enabled start after this share of the run, when the store holds some data.
+# Faults that the user has explicitly enabled start only after this fraction of the run has passed, so that the store
+# holds some data.
 OPT_IN_KINDS_AFTER_SHARE = 0.2
 
 # The first fault waits this long, so that the nodes have some data.

@@ -107,7 +107,8 @@ def _list_fault_attempts(log: RunLog, culprit: Fault | None, *, is_checked: bool
             # Record at least the planned duration. A fault that ends early still uses up its whole time slot, because
             # the next fault does not start sooner.
             duration_ns = max(duration_ns, fault.until - fault.at)
-        # A scripted fault that was aborted never reached the state that it tests, so it does not count as tried.
+        # A multi-step fault that was aborted did not reach the situation that it is meant to test. So it does not count
+        # as tried.
         was_aborted = any(step.evidence.get("completed") is False for step in steps)
         took_effect = is_checked and FaultPhase.TOOK_EFFECT in time_ns_by_phase and not was_aborted
         yield FaultAttempt(fault_kind_name(fault), round(duration_ns / SECOND, 3), took_effect, failed=fault is culprit)

@@ -67,7 +67,7 @@ class SearchRunRecord(msgspec.Struct, frozen=True):
 
 
 class FaultKindStats(msgspec.Struct, omit_defaults=True):
-    """Counts the attempts, failures and seconds of one kind of fault, such as `kill:leader`, over all runs."""
+    """Totals for one fault, such as `kill:leader`, over all runs: its attempts, the violations, and the time spent."""
 
     attempts: int = 0
     # `tries` counts the attempts in which the fault took effect.

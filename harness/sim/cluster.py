@@ -101,7 +101,7 @@ def _resolve_fault_targets(ctx: SimulatedFaultContext, fault: Fault) -> Simulate
 
 
 class EventStormDetector:
-    """Detects a simulated second with several times more events than the heaviest legitimate load causes."""
+    """Detects a flood of messages: far more events in one simulated second than any legitimate load causes."""
 
     __slots__ = ("_events_before_second", "_operation_count", "_scheduler", "_second")
 

@@ -23,7 +23,7 @@ SECONDS_BAR_FORMAT = "{task.completed:4.1f} of {task.total:g} s {task.descriptio
 
 
 class EscapingConsole(Console):
-    """A rich console that is safe for untrusted text, and that survives a closed pipe, as after `| head`."""
+    """A `rich.Console` that escapes untrusted text, and that tolerates a closed pipe, as after `| head`."""
 
     def render_str(self, text: str, **options: Any) -> Text:
         """Escapes control characters in every printed string, and keeps a key such as `:x:` from becoming an emoji."""

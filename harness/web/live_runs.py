@@ -80,7 +80,10 @@ class LiveRunIndex(RunIndex):
 
 
 def _advance_journal(path: Path, position: _JournalPosition) -> _JournalPosition:
-    """Counts the runs that were added to runs.jsonl after `position`. Rereading a million lines would be too slow."""
+    """Counts the runs that were added to runs.jsonl after `position`.
+
+    Only the new lines are read, because the file may have a million lines.
+    """
     offset, finished_runs, elapsed_seconds = position
     last_line = None
     with path.open("rb") as journal:

@@ -217,7 +217,7 @@ class Coverage(msgspec.Struct):
         self.transitions |= other.transitions
 
     def as_dict(self) -> dict[str, Any]:
-        """Returns the coverage table and the numbers of abstract states and transitions, for JSON output."""
+        """Returns the coverage table, and the numbers of distinct cluster states and state changes, for JSON output."""
         rows = coverage_rows(self)
         return {
             "runs": self.runs,

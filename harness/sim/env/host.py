@@ -64,7 +64,7 @@ class StepObserver:
     """
 
     def on_step(self, host: SimulatedHost, event: Event, effects: list[Effect]) -> None:
-        """Runs after a step of the Raft core, before any of its effects is carried out."""
+        """Runs after a node has handled an input, but before the resulting sends and disk writes are performed."""
 
     def on_durable(self, host: SimulatedHost, batch: Sequence[Persist]) -> None:
         """Runs when these disk writes have become durable, before the messages that wait for them are sent."""
@@ -114,7 +114,7 @@ class HostCoverageProbe(Protocol):
 
 
 class HostListener(Protocol):
-    """Receives the events that a host reports to its cluster."""
+    """The callbacks through which a simulated node reports events, such as a disk failure, to its cluster."""
 
     def on_protocol_event(self, host: SimulatedHost, kind: str, fields: dict[str, Any]) -> None:
         """Handles a protocol event that the node has emitted."""
@@ -235,7 +235,7 @@ class SimulatedHost:
         self._clear_volatile_state()
 
     def _clear_volatile_state(self) -> None:
-        """Resets everything that the process keeps in memory outside its Raft core."""
+        """Resets the process's in-memory queues and timers. The Raft state is not touched."""
         self.persisted = 0
         self.pending_requests = PendingRequestTable(self.build.answers, self.build.limits.request_timeout)
         self.disk.clear_volatile_state()
@@ -406,7 +406,7 @@ def wake_event_loop(host: SimulatedHost) -> None:
 
 
 def resume_host(host: SimulatedHost) -> None:
-    """Ends one pause. After the last pause, the process handles all accumulated inputs and timers at once."""
+    """Ends one fault's pause of the process. If no other fault pauses it, it handles its waiting inputs at once."""
     host.pause_count -= 1
     if host.pause_count:
         return
@@ -417,7 +417,7 @@ def resume_host(host: SimulatedHost) -> None:
 
 
 def _run_loop_iteration(host: SimulatedHost, epoch: int) -> None:
-    """Passes all pending inputs to the Raft core, and carries out the resulting effects."""
+    """Passes all pending inputs to the node's Raft code, and performs the resulting sends and disk writes."""
     if epoch != host.epoch:
         return  # This iteration was scheduled for a process that has died since.
     host.is_iteration_scheduled = False
@@ -570,7 +570,7 @@ def _start_disk_write(host: SimulatedHost) -> None:
 
 
 def _finish_disk_write(host: SimulatedHost, epoch: int) -> None:
-    """Completes a write. A paused process learns of it, and starts the next write, only when it resumes."""
+    """Completes a disk write. If the process is paused, it learns of the completion only when it resumes."""
     if epoch != host.epoch:
         return
     batch = host.disk.finish_write()

@@ -180,7 +180,7 @@ class SimulatedLink:
         heappush(scheduler.heap, (arrival_ns, next(scheduler.sequence_numbers), deliver, payload, self))
 
     def _send_with_extra_delay(self, deliver: DeliveryCallback, payload: Any, retransmission_ns: int = 0) -> None:
-        """Sends a message that is subject to added delay, jitter, late outliers or reordering."""
+        """Sends a message on a link that may add extra delay or reorder messages."""
         random, scheduler = self._random, self._scheduler
         self.impaired_path_count += 1
         delay_ns = self._min_delay_ns - log(1.0 - random()) * self._mean_extra_delay_ns

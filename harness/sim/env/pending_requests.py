@@ -31,9 +31,9 @@ class PendingClientRequest:
 
 
 class PendingRequestTable:
-    """Holds the client requests that one host has not responded to yet.
+    """Holds the client requests that one simulated node has not responded to yet.
 
-    It also queues newly arrived and abandoned requests until the host passes them to its Raft core.
+    It also queues new and cancelled requests until they are passed to the node's Raft code.
     """
 
     __slots__ = ("_answers", "_timeout_ns", "abandoned_tokens", "by_token", "new_requests")

@@ -96,7 +96,7 @@ class SimulatedStorage:
         return ("before-write",)
 
     def _is_log_write_next(self) -> bool:
-        """Returns whether the next disk operation is a log batch rather than a step of a snapshot."""
+        """Returns whether the next disk operation writes to the log rather than to a snapshot."""
         return bool(self.queued_persists) and (self._snapshot_steps is None or self._snapshot_result is None)
 
     def start_write(self) -> int:

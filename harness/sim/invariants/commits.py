@@ -26,7 +26,7 @@ from splitbrain.raftnode.replica import LEADER
 
 
 def check_commit_change(cluster: ClusterShadow, node: NodeShadow, event: Event, *, as_leader: bool) -> None:
-    """Checks a new commit index, and records the entries that a leader is the first to commit."""
+    """Checks a node's new commit index. If a leader has committed new entries, also records those entries."""
     core, digests, committed = node.core, node.digests, cluster.committed_digests
     index = core.commit
     if index < node.commit:
@@ -104,7 +104,7 @@ def _check_commit_quorum(cluster: ClusterShadow, leader: NodeShadow, index: int)
 
 
 def check_state_after_applying_entries(cluster: ClusterShadow, node: NodeShadow) -> None:
-    """Checks that the node's state machine matches the correct one after the entries that this step has applied."""
+    """Checks that a node that has just applied entries has the same state as a correct state machine."""
     core = node.core
     index, previous_index = core.applied, node.applied
     if index < previous_index:

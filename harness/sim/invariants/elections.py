@@ -96,7 +96,7 @@ def check_message_terms(node: NodeShadow, event: Arrived, effects: list[Effect])
 
 
 def _has_changed_state(node: NodeShadow) -> bool:
-    """Returns whether this step has changed the node's term, vote, log, commit index or match indexes."""
+    """Returns whether the latest input has changed the node's term, vote, log, commit index or match indexes."""
     core = node.core
     return (
         core.term != node.term
@@ -169,7 +169,7 @@ def _check_leader_stickiness(node: NodeShadow, event: Arrived, candidate: str, g
 
 
 def check_term_or_vote_change(cluster: ClusterShadow, node: NodeShadow, event: Event) -> None:
-    """Checks that a node had a reason to change its term or vote: a message in this step, or its own candidacy."""
+    """Checks that a node changed its term or vote only because of a message, or because it started an election."""
     core, previous_term = node.core, node.term
     if core.term < previous_term:
         raise_violation("monotonic", node, f"falls from term {previous_term} to {core.term}")

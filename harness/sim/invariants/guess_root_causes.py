@@ -64,7 +64,10 @@ def explain_commit_without_quorum(leader: NodeShadow, holders: Sequence[str], *c
 
 
 def _is_quorum_with_non_voters(groups: VoterGroups, holders: Sequence[str], non_voters: Sequence[str]) -> bool:
-    """Returns whether `holders`, the nodes that store an entry, reach a quorum if `non_voters` are wrongly counted."""
+    """Returns whether an entry would be on a quorum if `non_voters` were wrongly counted as voters.
+
+    `holders` are the nodes that store the entry.
+    """
     return all(2 * len({*group, *non_voters} & {*holders, *non_voters}) > len(group) for group in groups)
 
 

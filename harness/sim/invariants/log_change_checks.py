@@ -1,4 +1,4 @@
-"""Checks the changes that one step makes to a node's log, configuration and snapshot."""
+"""Checks each change to a simulated node's log, configuration and snapshot against Raft's invariants."""
 
 from __future__ import annotations
 

@@ -105,7 +105,7 @@ class NodeShadow:
     durable_index: int = 0
     match_indexes: dict[str, int] = field(default_factory=dict)  # Only a leader has match indexes for its followers.
 
-    # The following fields describe the node's disk, as far as it has reported writes as durable. They survive crashes.
+    # The following fields are a copy of the durable data on the node's disk. They are kept when the node crashes.
     disk_digests: list[bytes] = field(default_factory=lambda: [EMPTY_LOG_DIGEST])
     disk_entries: list[Entry] = field(default_factory=list)
     disk_term: int = 0

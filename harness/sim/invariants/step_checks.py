@@ -145,7 +145,7 @@ class InvariantChecker(StepObserver):
         node.configuration_before_step = node.configurations[-1]
 
     def _check_state_change(self, node: NodeShadow, event: Event, effects: list[Effect]) -> None:
-        """Runs the checks for each part of the node's state that this step has changed."""
+        """Runs the checks for each part of the node's state that the latest input has changed."""
         core, cluster = node.core, self.shadow
         # Still treat the node as a leader if it has just stepped down within the same term. A leader does that when it
         # commits its own removal (Raft thesis 4.2.2), and this commit must be checked too.

@@ -1,7 +1,7 @@
-"""Checks the safety properties of the Raft paper's figure 3, and durability, from scratch on all logs and disks.
+"""Checks Raft's safety properties (figure 3 of the paper) and durability from scratch, on all logs and disks.
 
-These checks are slow and simple, and serve as a cross-check of the incremental checks in `step_checks.py`. They share
-only the list of committed entries with those checks, and they compare the entries themselves instead of digests.
+These checks are slow but simple, so they can catch mistakes in the incremental checks of `step_checks.py`. To stay
+independent, they compare whole entries instead of hashes, and reuse only the list of committed entries.
 """
 
 from __future__ import annotations
