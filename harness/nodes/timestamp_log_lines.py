@@ -143,7 +143,7 @@ class LogTimeIndex:
         self._samples_by_log = _read_size_samples(node_folder)
 
     def time_of_byte(self, log: str, offset: int) -> int | None:
-        """Returns when the byte at `offset` was first seen, by the cluster's clock, or None if it never was."""
+        """Returns when the harness first saw the byte at `offset` in the log, or None if it never did."""
         return _first_time_at_size(self._samples_by_log.get(log, []), offset + 1)
 
 

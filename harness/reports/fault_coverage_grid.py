@@ -33,7 +33,7 @@ class TileState(StrEnum):
 class SearchDepth(StrEnum):
     """A rough rating of how many of the possible faults have been tried on a store."""
 
-    BEGUN = "begun"  # Fewer than half of the fault variants, or of the places to crash a node, have been tried.
+    BEGUN = "begun"  # Fewer than half of the fault variants, or of the possible crashes, have been tried.
     PARTIAL = "partial"
     COMPLETE = "complete"
 

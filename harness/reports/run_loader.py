@@ -128,7 +128,7 @@ class RunFiles(msgspec.Struct):
         return {node: role.name for role in self.roles for node in role.nodes}
 
     def role_of(self, node: str) -> str:
-        """Returns the name of a node's role, or "" if the store has no roles or the node is unknown."""
+        """Returns the node's kind (role), such as "db", or "" if the store has no roles or the node is unknown."""
         return self.role_by_node.get(node, UNNAMED_ROLE)
 
     @property
