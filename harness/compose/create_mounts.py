@@ -36,7 +36,7 @@ DockerMount = dict[str, Any]
 
 
 class RunMounts:
-    """Holds the volumes, copies, configs and secrets of one run."""
+    """Creates and holds the files that one run mounts into its containers, such as volumes, configs and secrets."""
 
     def __init__(self, deployment: Deployment, run_folder: Path, temporary_folder: Path) -> None:
         self._deployment = deployment
@@ -59,7 +59,8 @@ class RunMounts:
             if storage.original is None or not storage.original.exists():
                 path.mkdir(exist_ok=True)
                 continue
-            # A project often mounts its whole folder, and that folder may hold the results of this and earlier runs.
+            # Results folders are left out of the copy. A project often mounts its whole folder, which may contain the
+            # results of this run and of earlier runs.
             excluded = {*originals, self._run_folder, self._run_folder.parent, self._temporary_folder}
             try:
                 copy_with_owners(storage.original, path, excluded - {storage.original})
@@ -70,9 +71,10 @@ class RunMounts:
                 ) from error
 
     def remove_unchanged_copies(self) -> None:
-        """Removes the user's own files from the run's folder, once all containers are gone.
+        """Deletes the unchanged copies of the user's files from the run's folder, once all containers are gone.
 
-        That folder is uploaded and attached to bug reports, and a mount such as `.:/app` includes `.env`.
+        These copies may contain secrets, such as a `.env` file, and the run's folder may be uploaded or attached to a
+        bug report.
         """
         for storage in self._plan.storages:
             if not storage.owner or storage.original is None:
@@ -80,12 +82,13 @@ class RunMounts:
             root = self.locate(storage)
             for folder, _, names in os.walk(root):
                 for copy in (Path(folder, name) for name in names):
-                    with suppress(OSError):  # A file that the run has created has no original.
+                    # The comparison fails for a file that the run created. Such a file is kept.
+                    with suppress(OSError):
                         if filecmp.cmp(copy, storage.original / copy.relative_to(root)):
                             copy.unlink()
 
     def prepare_mounts(self, instance: Instance) -> list[DockerMount]:
-        """Returns all mounts of a container except tmpfs, and writes its configs and secrets."""
+        """Writes a container's configs and secrets to files, and returns all of its mounts except tmpfs mounts."""
         mounts = [
             _describe_bind(self._locate_source(mount), mount.target, read_only=mount.read_only)
             for mount in self._plan.mounts[instance]
@@ -104,7 +107,8 @@ class RunMounts:
     def _locate_source(self, mount: PlannedMount) -> Path:
         if isinstance(mount.source, Storage):
             return self.locate(mount.source) / mount.subpath
-        # Docker would create a missing folder among the user's files.
+        # If the host path does not exist, an empty temporary folder is mounted instead. This avoids creating a folder
+        # among the user's files.
         return mount.source if mount.source.exists() else self._temporary_folder / "empty"
 
     def _prepare_file(
@@ -118,7 +122,8 @@ class RunMounts:
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_text(definition.content, encoding="utf-8")
             mode = DEFAULT_FILE_MODE
-            # Only root can give the file away. Otherwise it stays readable for all, so that the container can read it.
+            # The requested owner and mode are applied only if the harness runs as root, because chown(2) needs root.
+            # Otherwise the file stays readable by everyone, so that the container can read it.
             if os.getuid() == 0:
                 os.chown(path, reference.uid or 0, reference.gid or 0)
                 mode = int(reference.mode, 8) if isinstance(reference.mode, str) else reference.mode or mode
@@ -126,9 +131,10 @@ class RunMounts:
         return path
 
     def prepare_sources(self, engine: Engine, run_id: str, instance: Instance) -> None:
-        """Completes the sources of a container's mounts just before it is created. Raises `APIError`.
+        """Creates the missing folders that a container mounts, and fills its empty volumes. Raises `APIError`.
 
-        This cannot be done earlier, because a one-shot service may create a file that a later service mounts.
+        Call this just before the container is created, because an earlier service may create a file that this container
+        mounts.
         """
         self._seed_volumes(engine, run_id, instance)
         for source in map(self._locate_source, self._plan.mounts[instance]):
@@ -136,10 +142,11 @@ class RunMounts:
                 source.mkdir(parents=True, exist_ok=True)
 
     def _seed_volumes(self, engine: Engine, run_id: str, instance: Instance) -> None:
-        """Fills a container's empty volumes with the files, owners and modes of its image.
+        """Fills each empty volume of a container with the files that the image has at the volume's mount point.
 
-        Docker does that for volumes, but not for bind mounts. So each folder is declared as the device of a volume, for
-        a container that is never started. Removing that volume leaves the folder as it is.
+        Docker normally does this itself. But Splitbrain implements volumes as bind mounts, which Docker does not fill.
+        So this method creates a temporary container that mounts the same folders as real volumes, which makes Docker
+        fill them. The container is then removed without being started, and the files stay.
         """
         with self._seeding_lock:
             volumes = [
@@ -159,7 +166,10 @@ class RunMounts:
 
 
 def take_ownership(engine: Engine, python_image: str, run_id: str, folders: Sequence[Path]) -> None:
-    """Gives the run's folders to the current user, with a container that runs as root. Raises the SDK's errors."""
+    """Makes the current user the owner of all files in these folders. Raises the errors of the Docker SDK.
+
+    Changing the owner needs root, so it is done in a container.
+    """
     mounts = [_describe_bind(folder, f"/folders/{index}", read_only=False) for index, folder in enumerate(folders)]
     container = engine.api.create_container(
         python_image,
@@ -191,9 +201,10 @@ def _is_run_folder(folder: Path) -> bool:
 
 
 def copy_with_owners(source: Path, destination: Path, emptied: Collection[Path]) -> None:
-    """Copies a file or a tree with modes and times, and for root also with owners. Raises `OSError`.
+    """Copies a file or a folder, keeping modes and times. Owners are kept too if the harness runs as root.
 
-    The folders in `emptied` and those of runs are left empty. Sockets, pipes and devices are left out.
+    The folders listed in `emptied`, and the results folders of test runs, are copied without their contents. Sockets,
+    pipes and devices are skipped. Raises `OSError`.
     """
     copied_bytes = 0
 

@@ -10,12 +10,13 @@ import msgspec
 from splitbrain.harness.compose.project_model import Project, Service
 from splitbrain.harness.compose.service_images import ServiceImage
 
-# A campaign notices changes to mounted files, but does not walk through all of a large tree for that.
+# To notice when a project has changed, Splitbrain hashes the sizes and times of the files that it mounts. At most this
+# many files per mounted folder are included, so that a huge folder does not slow this down.
 MAX_DIGESTED_FILES_PER_MOUNT = 200
 
 
 class Instance(msgspec.Struct, frozen=True):
-    """One container of a service: a node, or a one-shot container that runs to completion before the load starts."""
+    """One container of a service. It is either a node, or a set-up job that finishes before the test load starts."""
 
     name: str
     service: str
@@ -49,9 +50,10 @@ class Deployment(msgspec.Struct, frozen=True):
 
 
 def list_mounted_files(project: Project, service: Service, *, with_data_folders: bool = True) -> list[Path]:
-    """Returns the host's files that a service mounts, and the files directly inside the folders that it mounts.
+    """Returns the host files that a service mounts. For a mounted folder, only its top-level files are returned.
 
-    Data folders are those that the service may write to. The user's own containers may change them at any time.
+    If `with_data_folders` is False, folders that the service may write to are skipped. Their files can change at any
+    time, for example if the user is running the same project.
     """
     sources = [
         mount.source

@@ -65,7 +65,7 @@ class RoleGuess(msgspec.Struct, frozen=True):
 
 
 def guess_dashboards(project: Project) -> list[str]:
-    """Returns the services that only watch the others, and that no other service needs."""
+    """Returns the monitoring and admin services, such as Grafana, unless another service depends on them."""
     candidates = [name for name, service in project.services.items() if DASHBOARD.search(f"{name} {service.image}")]
     needed = {
         other for name, service in project.services.items() if name not in candidates for other in service.depends_on
@@ -75,7 +75,10 @@ def guess_dashboards(project: Project) -> list[str]:
 
 
 def guess_one_shots(project: Project) -> list[str]:
-    """Returns the services that seem to run once, besides those for which the file says so."""
+    """Returns the services that probably run once and then exit, such as a database migration.
+
+    A service is left out if the Compose file already shows this, because another service waits for it to complete.
+    """
     awaited = project.find_awaited_one_shots()
     one_shots = []
     for name, service in project.services.items():
@@ -106,7 +109,7 @@ def guess_roles(project: Project, one_shots: Collection[str], images: Mapping[st
 
 def _guess_role(name: str, members: Mapping[str, Service], images: Mapping[str, ImageDefaults]) -> RoleGuess:
     guesses = {member: _guess_port(member, service, images.get(member)) for member, service in members.items()}
-    # Often only the first member of a cluster publishes its port.
+    # Often only the first member of a cluster declares its port, so that port is the default for the other members.
     first_port, origin = next((guess for guess in guesses.values() if guess[0]), (NO_PORT, ""))
     ports = [
         guesses[member][0] or first_port for member, service in members.items() for _ in range(service.replica_count)
@@ -125,7 +128,8 @@ def _guess_port(name: str, service: Service, image: ImageDefaults | None) -> tup
     """Returns the port at which a service probably serves its clients, and where that guess comes from."""
     command = " ".join((*(service.entrypoint or ()), *(service.command or ())))
     image_name = service.image.rpartition("/")[2].partition(":")[0]
-    # A name such as `redis-worker` says little about the program, so the name must match as a whole.
+    # The service's name counts as a hint only if it is exactly a product's name, such as `redis` or `redis-1`. A
+    # service called `redis-worker` is probably not Redis.
     names = {MEMBER_NUMBER.sub("", name), "sentinel" if "sentinel" in name else ""}
     products = [product for product in CLIENT_PORTS_BY_PRODUCT if product in image_name or product in names]
     usual_ports = [CLIENT_PORTS_BY_PRODUCT[product] for product in products[:1]]
@@ -145,7 +149,7 @@ def _guess_port(name: str, service: Service, image: ImageDefaults | None) -> tup
 
 
 def _parse_tcp_ports(entries: Collection[str]) -> list[int]:
-    """Parses entries such as "80", "80/tcp" or "80-90", of which the last gives its first port."""
+    """Returns the TCP ports in entries such as "80" or "80/tcp". For a range such as "80-90", only 80 is returned."""
     matches = [re.fullmatch(r"(\d+)(-\d+)?(/tcp)?", entry) for entry in entries]
     return [int(match[1]) for match in matches if match]
 
@@ -161,7 +165,7 @@ def _read_dockerfile(service: Service) -> str:
 
 
 def _is_cache_without_disk(service: Service) -> bool:
-    """Returns whether the service is Memcached, or a Redis that is not told to keep a log of its updates."""
+    """Returns whether the service keeps its data only in memory, as Memcached does, or Redis without `appendonly`."""
     words = " ".join((service.image, *(service.entrypoint or ()), *(service.command or ())))
     if "memcached" in words:
         return True
@@ -170,7 +174,11 @@ def _is_cache_without_disk(service: Service) -> bool:
 
 
 def _guess_client_roles(services: Mapping[str, Service], roles: list[RoleGuess]) -> set[str]:
-    """Returns the roles at the front: those that publish a port, and on which no other role with a port depends."""
+    """Guesses which role receives the clients' requests.
+
+    The best candidate publishes a port, and no other server depends on it. For example, if a web application depends on
+    a database, the clients probably talk to the application.
+    """
     listening = [role for role in roles if any(role.ports)]
     needed = {
         other for role in listening for member in role.services for other in services[member].depends_on
@@ -179,6 +187,7 @@ def _guess_client_roles(services: Mapping[str, Service], roles: list[RoleGuess])
     front = [role for role in listening if needed.isdisjoint(role.services)] or listening
     published = [role for role in front if any(services[member].ports for member in role.services)]
     candidates = published or front or roles
-    # A project's own program is more likely to be its front than a database is.
+    # Prefer a service that the project builds itself. It is more likely to serve clients than a stock database image
+    # is.
     built = [role for role in candidates if any(services[member].build for member in role.services)]
     return {role.name for role in (built or candidates)[:1]}

@@ -1,7 +1,7 @@
 """Runs a service's health check in its container until the check passes.
 
-Docker's own monitor is turned off. Its intervals of many seconds would delay each recovery, and its checks would keep
-running during faults, where nothing needs their result.
+Splitbrain runs the check itself, and turns off Docker's health checking. Docker waits many seconds between checks,
+which would delay each recovery. Docker would also keep checking during faults, when the result is not needed.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ def find_health_check(service: Service, defaults: ImageDefaults) -> HealthCheck 
 
 
 class HealthMonitor:
-    """Repeats a health check in the background for one start of a container, until it passes or the container exits."""
+    """Repeats a container's health check in a background thread, until the check passes or the container exits."""
 
     def __init__(self, engine: Engine, container_id: str, check: HealthCheck, has_exited: threading.Event) -> None:
         self.has_passed = False
@@ -63,7 +63,7 @@ class HealthMonitor:
     def _repeat_until_passed(self) -> None:
         interval_seconds = MIN_RETRY_INTERVAL_SECONDS
         while not self.has_passed and not self._has_exited.wait(interval_seconds):
-            # An attempt cannot be interrupted. If it hangs, it is left behind, and the next one starts.
+            # A health check cannot be interrupted. If one hangs, its thread is abandoned, and a new check is started.
             attempt = threading.Thread(target=self._run_once, name="health-check-attempt", daemon=True)
             attempt.start()
             attempt.join(self._check.timeout_seconds)

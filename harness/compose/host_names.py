@@ -1,7 +1,7 @@
-"""Gives the containers of a Compose project the host names under which they know each other.
+"""Assigns the host names by which the containers of a Compose project reach each other.
 
-Docker's DNS server forgets a container that is down, and then passes the query for its name on to the host's servers.
-So all names are written into /etc/hosts, and a node that is down behaves like a machine that is switched off.
+The names are written into /etc/hosts, because Docker's DNS server stops resolving the name of a stopped container. With
+/etc/hosts, the name of a killed node still resolves, just like the name of a machine that is switched off.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ IPV4_ADDRESS = re.compile(r"(?<![\d.])\d{1,3}(?:\.\d{1,3}){3}(?!\.?\d)")
 
 
 def choose_hostname(deployment: Deployment, instance: Instance) -> str:
-    """Returns the result of gethostname(2) in a container. Without `hostname`, Docker would use a random one."""
+    """Returns a container's host name: its `hostname` setting, or else a name derived from the service's name."""
     if hostname := deployment.service_of(instance).hostname:
         return hostname
     name = instance.service
@@ -67,10 +67,10 @@ def list_private_hosts_entries(
 
 
 def format_hosts_file(entries: Sequence[tuple[str, str]], machine_hosts: str) -> str:
-    """Returns the /etc/hosts of clients: the project's names, and all other names from this machine's file.
+    """Returns the contents of /etc/hosts for client processes: `entries`, followed by this machine's own entries.
 
-    Developers often map the names of their services to 127.0.0.1, where their own containers are published. Clients
-    must never use these entries.
+    If this machine's file also has one of the project's host names, that name is dropped from it. Developers often map
+    such names to 127.0.0.1, which would send the test's requests to their own containers.
     """
     project_names = {name.lower() for name, _ in entries} - {"localhost"}
     lines = [f"{address} {name}" for name, address in entries if name.lower() in project_names]
@@ -80,9 +80,9 @@ def format_hosts_file(entries: Sequence[tuple[str, str]], machine_hosts: str) ->
 
 
 def map_fixed_addresses(deployment: Deployment, addresses: Mapping[Instance, str]) -> dict[str, str]:
-    """Maps each `ipv4_address` of the file to the container's address in this run.
+    """Maps each fixed `ipv4_address` in the Compose file to the address that the container has in this run.
 
-    The file's subnet cannot be used, because the user's own network or another run may have it.
+    A run cannot use the fixed addresses, because another run or one of the user's networks may be using that subnet.
     """
     return {
         attachment.ipv4_address: address
@@ -102,7 +102,11 @@ def list_fixed_addresses(project: Project) -> set[str]:
 
 
 def find_fixed_addresses_in_files(project: Project, service: Service, compose_files: Collection[Path]) -> Iterator[str]:
-    """Yields an error for each mounted file with an `ipv4_address` in it, since Splitbrain does not edit such files."""
+    """Yields an error message for each mounted file that contains a container's fixed `ipv4_address`.
+
+    Containers get different addresses in a run. Splitbrain does not edit the user's files, so the address in such a
+    file would be wrong.
+    """
     fixed_addresses = list_fixed_addresses(project)
     for path in list_mounted_files(project, service):
         if path in compose_files or path.name == ".env" or path.stat().st_size > MAX_SEARCHED_FILE_BYTES:

@@ -39,7 +39,10 @@ class LoadedProject(msgspec.Struct, frozen=True):
 
 
 def load_project(source: ComposeSource, skipped: Collection[str] = ()) -> LoadedProject:
-    """Resolves a project without the services `skipped`. Raises `UsageError`, or `ClusterError` without Compose."""
+    """Loads a Compose project, leaving out the services in `skipped`.
+
+    Raises `UsageError` if the project is invalid, and `ClusterError` if Docker Compose is not installed.
+    """
     resolved = resolve_compose_file(source)
     try:
         project = msgspec.convert(resolved.document, Project, strict=False)
@@ -82,7 +85,7 @@ def _describe_disabled_profiles(source: ComposeSource, project: Project) -> list
 
 
 def _drop_missing_dependencies(services: dict[str, Service]) -> dict[str, Service]:
-    """Lets no service wait for a service that is left out."""
+    """Returns the services without their `depends_on` entries for services that are not part of the test."""
     remaining = {}
     for name, service in services.items():
         for source in service.volumes_from:
@@ -95,7 +98,7 @@ def _drop_missing_dependencies(services: dict[str, Service]) -> dict[str, Servic
 
 
 def _read_variables(source: ComposeSource, definitions: dict[str, FileDefinition]) -> dict[str, FileDefinition]:
-    """Fills in the content of the configs or secrets that come from variables."""
+    """Fills in the content of each config or secret that takes its value from an environment variable."""
     completed = dict(definitions)
     for name, definition in definitions.items():
         if definition.environment:

@@ -1,9 +1,11 @@
-"""Decides where the volumes and bind mounts of a Compose project are on the host during a run.
+"""Decides where on the host a run keeps the volumes and bind mounts of a Compose project.
 
-Each volume, and each host path that a service may write to, becomes a `Storage` that only this run uses. If exactly one
-node uses a storage and writes to it, the storage is a subfolder of that node's data folder, where disk faults act. A
-one-shot service may use it too, since that service has finished before the first fault. All other storages are in a
-temporary folder: a power cut of one node must not take files away from another node.
+Each run gets new volumes, and its own copy of each host path that a service may write to. The class `Storage` describes
+such a volume or copy.
+
+A writable volume that only one node uses goes into that node's data folder, where disk faults can damage it. Shared
+volumes go into a temporary folder, so that a simulated power cut of one node cannot destroy another node's files. The
+same rules apply to the copies.
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ from splitbrain.harness.util.text import join_with_and
 
 
 class Storage(msgspec.Struct, frozen=True):
-    """A volume, or the copy of a host path."""
+    """A Compose volume, or a run's private copy of a file or folder that a service mounts from the host."""
 
     name: str
     """The name of its file or folder, which is made from the path at which it is mounted."""
@@ -47,7 +49,7 @@ class MountPlan(msgspec.Struct, frozen=True):
     notes: list[str]
 
 
-# A storage is identified by the name of a volume, or by a path on the host.
+# Identifies what a container mounts: a volume by its name, or a host file or folder by its path.
 StorageKey = str | Path
 
 
@@ -63,7 +65,8 @@ def plan_mounts(deployment: Deployment) -> MountPlan:
     storages: dict[StorageKey, Storage] = {}
     for key, key_uses in uses.items():
         owner = _find_owner(key, key_uses)
-        # Crash points are named after their files, so the members of a cluster must use the same folder names.
+        # The folder is named after its path in the container, not after the volume. The same file then has the same
+        # path on all nodes of a cluster. This matters because crashes at system calls are tracked by file path.
         target = next(mount.target for instance, mount in key_uses if not owner or instance.name == owner)
         name = _choose_storage_name(target, {storage.name for storage in storages.values() if storage.owner == owner})
         storages[key] = Storage(name, owner, key if isinstance(key, Path) else None)
@@ -75,7 +78,10 @@ def plan_mounts(deployment: Deployment) -> MountPlan:
 
 
 def _list_declared_mounts(deployment: Deployment, instance: Instance) -> list[Mount]:
-    """Returns a container's volumes and bind mounts, including those of its image. Anonymous volumes get names."""
+    """Returns a container's volumes and bind mounts, including the volumes that its image declares.
+
+    Each anonymous volume is given a unique name.
+    """
     service = deployment.service_of(instance)
     mounts = [Mount("volume", target) for target in deployment.images[instance.service].defaults.volumes]
     for source in service.volumes_from:
@@ -86,7 +92,7 @@ def _list_declared_mounts(deployment: Deployment, instance: Instance) -> list[Mo
     mounts += [Mount("tmpfs", entry.partition(":")[0]) for entry in service.tmpfs]
     named_mounts = []
     for target, mount in {str(PurePosixPath("/", mount.target)): mount for mount in mounts}.items():
-        # The name of a volume cannot contain a colon, so this name is not taken.
+        # An anonymous volume gets a name with colons. Real volume names cannot contain colons, so there is no conflict.
         source = mount.source or f"{instance.service}:{instance.replica}:{target}"
         if mount.type != "tmpfs":
             named_mounts.append(msgspec.structs.replace(mount, source=source, target=target))
@@ -94,7 +100,10 @@ def _list_declared_mounts(deployment: Deployment, instance: Instance) -> list[Mo
 
 
 def _find_storage_key(mount: Mount, copied_paths: set[Path]) -> StorageKey | None:
-    """Returns the storage that a mount uses, or None for a host path that no service writes to."""
+    """Returns the name of a mount's volume, or the host path that each run copies for this mount.
+
+    Returns None for a host path that no service writes to, because such a path is mounted without being copied.
+    """
     if mount.type == "volume":
         return mount.source
     source = Path(mount.source)
@@ -111,9 +120,11 @@ def _choose_storage_name(target: str, taken_names: set[str]) -> str:
 
 
 def _find_owner(key: StorageKey, uses: list[tuple[Instance, Mount]]) -> str:
-    # A single file is a configuration or a script. Docker mounts its inode, which a power cut would replace.
+    # A single mounted file, such as a configuration or a script, is kept out of the node's data folder. A simulated
+    # power cut would replace the file there, and the container would still have the old inode mounted.
     if isinstance(key, Path) and key.is_file():
         return ""
+    # Services that run only once, for set-up, are not counted, because they finish before the first fault.
     nodes = {instance.name for instance, _ in uses if instance.is_node}
     is_written_by_node = any(instance.is_node and not mount.read_only for instance, mount in uses)
     return nodes.pop() if len(nodes) == 1 and is_written_by_node else ""
@@ -138,7 +149,8 @@ def _plan_instance_mounts(
             planned[mount.target] = PlannedMount(
                 mount.target, storages[key], str(source.relative_to(key)), mount.read_only
             )
-        # A folder may contain another service's folder, as ./data contains ./data/db. That one has a copy of its own.
+        # A mounted folder such as ./data may contain a folder that another service writes to, such as ./data/db. The
+        # run has a separate copy of the inner folder, so that copy is mounted in its place.
         for inner_path in copied_paths:
             storage = storages[inner_path]
             is_visible = not instance.is_node or storage.owner in {"", instance.name}
@@ -151,7 +163,7 @@ def _plan_instance_mounts(
 def _describe_storages(
     deployment: Deployment, storages: dict[StorageKey, Storage], uses: dict[StorageKey, list[tuple[Instance, Mount]]]
 ) -> Iterator[str]:
-    """Yields notes on the data that disk faults do not reach, and on existing data that a run starts with."""
+    """Yields notes for the user, which say which data is out of reach of disk faults, and which folders are copied."""
     for key, storage in storages.items():
         nodes = list(dict.fromkeys(instance.name for instance, _ in uses[key] if instance.is_node))
         is_written_by_node = any(instance.is_node and not mount.read_only for instance, mount in uses[key])

@@ -1,7 +1,7 @@
 """Defines the part of a resolved Compose file that Splitbrain supports.
 
-The fields have the names of the Compose specification. A key that has no field here is reported to the user by
-`unsupported_keys.py`, so a field must exist only if something uses it.
+The fields are named as in the Compose specification. `unsupported_keys.py` tells the user about any key that has no
+field here. So do not add a field that nothing uses, or its key would be ignored silently.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class Mount(msgspec.Struct, frozen=True):
 
 
 class FileReference(msgspec.Struct, frozen=True):
-    """A service's use of a config or a secret."""
+    """An entry in a service's `configs` or `secrets` list. It says which file to mount, and where."""
 
     source: str
     target: str = ""
@@ -190,7 +190,7 @@ class Project(msgspec.Struct, frozen=True):
     secrets: dict[str, FileDefinition] = {}
 
     def find_awaited_one_shots(self) -> set[str]:
-        """Returns the services for whose completion another service waits."""
+        """Returns the services that must run to completion before another service starts, according to `depends_on`."""
         return {
             name
             for service in self.services.values()

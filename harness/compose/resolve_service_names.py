@@ -2,9 +2,9 @@
 
     python -m splitbrain.harness.compose.resolve_service_names HOSTS_FILE MODULE [ARGUMENTS...]
 
-Many servers tell their clients about each other by name, as Kafka and MongoDB do. If permitted, this process mounts
-HOSTS_FILE over /etc/hosts in a mount namespace of its own, which works for every language and leaves the host's file
-alone. Without that privilege, only Python's `socket` module learns the names.
+Clients need these names because servers such as Kafka and MongoDB refer them to other servers by name. This process
+mounts HOSTS_FILE over /etc/hosts in a private mount namespace, which works for clients in any language. If it lacks the
+privilege for that, it patches Python's `socket` module instead, which helps only Python clients.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ def try_mount_hosts_file(hosts_file: Path) -> bool:
 
 
 def patch_python_resolver(hosts_file: Path) -> None:
-    """Lets `getaddrinfo` and `gethostbyname` return the first address that the file has for a name."""
+    """Patches `socket.getaddrinfo` and `socket.gethostbyname` so that they look up names in `hosts_file` first."""
     addresses: dict[str, str] = {}
     for line in hosts_file.read_text(encoding="utf-8", errors="replace").splitlines():
         fields = line.partition("#")[0].split()

@@ -93,7 +93,7 @@ def list_profiles(source: ComposeSource) -> list[str]:
 
 
 def read_variable(source: ComposeSource, name: str) -> str | None:
-    """Returns the value that Compose has for a variable, which may come from `.env`."""
+    """Returns the value of an environment variable as Compose sees it, including the variables from `.env`."""
     if (value := {**os.environ, **source.variables}.get(name)) is not None:
         return value
     for line in _run_config(source, "--environment").stdout.splitlines():
@@ -108,7 +108,8 @@ def build_images(document: Mapping[str, Any], source: ComposeSource) -> None:
     command += ["--project-name", document["name"], "--ansi", "never", "build"]
     variables = dict(source.variables)
     if "DOCKER_HOST" not in os.environ:
-        # Splitbrain knows no Docker contexts, and the images must be in the engine that it uses.
+        # Splitbrain ignores Docker contexts and talks to the default engine, so Compose must build the images there
+        # too.
         variables["DOCKER_CONTEXT"] = "default"
     process = _run(command, variables, json.dumps(_replace_in_strings(document, "$", "$$")))
     if process.returncode != 0:

@@ -1,6 +1,7 @@
-"""Builds or finds the images of a Compose project, and reads the defaults that they give to containers.
+"""Builds or finds the images of a Compose project, and reads their default settings, such as the entrypoint.
 
-Built images get tags of Splitbrain's own, so the user's tags never move. Nothing is pulled, except by a build.
+Built images get new tags, so the user's existing tags are never overwritten. Missing images are not pulled, although a
+build may pull its base image.
 """
 
 from __future__ import annotations
@@ -56,7 +57,7 @@ def ensure_service_images(
 ) -> dict[str, ServiceImage]:
     """Returns the image of each service, after building those that have a `build`. Raises `ClusterError`."""
     tags = _build_service_images(source, project, report_progress)
-    # A service may name the image that another service builds.
+    # A service may use an image that another service builds, so the user's tags are mapped to the new tags.
     tags_by_user_tag = {_add_default_tag(project.services[name].image): tag for name, tag in tags.items()}
     images = {}
     missing = []
@@ -94,7 +95,8 @@ def _build_service_images(source: ComposeSource, project: Project, report_progre
     if not services:
         return {}
     report_progress(f"building the images of {', '.join(services)}")
-    # The members of a cluster often have the same `build`. Parallel builds of one tag would give different images.
+    # Each image is built only once, even if several services have the same `build` section. Parallel builds would
+    # produce different images for the same tag.
     first_service_by_tag = {service["image"]: name for name, service in reversed(services.items())}
     document = {
         "name": BUILD_PROJECT_NAME,

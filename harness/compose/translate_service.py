@@ -23,20 +23,21 @@ from splitbrain.harness.compose.project_model import Service, Ulimit
 from splitbrain.harness.compose.service_images import ImageDefaults
 from splitbrain.harness.containers.container_options import ContainerOptions
 
-# Docker's DNS server passes unknown names on to this address inside the container, where nothing listens. So no lookup
-# leaves the machine, and a variable that names a production database cannot direct the test's load there.
+# Containers get an upstream DNS server at which nothing listens, so they cannot resolve external names. This keeps the
+# test load from reaching, say, a production database whose name is in an environment variable.
 NO_UPSTREAM_DNS = ("127.0.0.1",)
 NO_SEARCH_DOMAINS = (".",)
-# With `ndots`, Docker rejects an unknown name without dots at once. Docker 20.10 never responds for other names.
+# These resolver options make the lookup of an unknown name fail quickly. `ndots` makes Docker reject names without a
+# dot at once. For names with a dot, Docker 20.10 never responds, so the timeout is kept short.
 FAIL_FAST_DNS_OPTIONS = ("ndots:1", "timeout:1", "attempts:1")
 NANO_CPUS_PER_CPU = 1_000_000_000
 
 
 def combine_command(service: Service, defaults: ImageDefaults) -> tuple[str, ...]:
-    """Returns the entrypoint with its arguments.
+    """Returns a container's full command line: the entrypoint, followed by the command.
 
-    As in Docker, a new entrypoint also discards the image's command. Both `[]` and `[""]` remove the image's
-    entrypoint, but only `[]` keeps its command.
+    As in Docker, the image's command is ignored if the service sets its own entrypoint. An empty entrypoint has two
+    forms: `[]` keeps the image's command, and `[""]` discards it.
     """
     if service.entrypoint == ("",):
         return service.command or ()
@@ -52,7 +53,7 @@ class ServiceTranslator:
     def __init__(
         self, deployment: Deployment, addresses: Mapping[Instance, str], other_hosts: Mapping[str, str]
     ) -> None:
-        """`other_hosts` maps names to the addresses of clients, so that a server's reverse lookups need no DNS."""
+        """`other_hosts` holds extra /etc/hosts entries for the clients, so that reverse lookups work without DNS."""
         self.addresses = addresses
         self.hosts_entries = list_hosts_entries(deployment, addresses)
         self._deployment = deployment
@@ -67,7 +68,7 @@ class ServiceTranslator:
         """Returns the variables that the service adds to those of its image."""
         environment = {}
         if max(Counter(name for name, _ in self.hosts_entries).values()) > 1:
-            # Without this, glibc would return only the first replica that /etc/hosts lists for a name.
+            # A service with replicas has several addresses in /etc/hosts. By default, glibc returns only the first.
             environment["RESOLV_MULTI"] = "on"
         for name, value in self._deployment.service_of(instance).environment.items():
             if value is not None:
@@ -88,7 +89,7 @@ class ServiceTranslator:
             "user": service.user or None,
             "working_dir": service.working_dir or None,
             "stdin_open": service.stdin_open,
-            # Without this, Docker would close the standard input when the harness's attachment ends.
+            # Without `detach`, Docker would close the container's stdin as soon as the harness disconnects from it.
             "detach": True,
             "healthcheck": {"test": ["NONE"]},
         }
@@ -141,7 +142,8 @@ def _translate_privileges(service: Service) -> dict[str, Any]:
         "cap_add": list(service.cap_add),
         "cap_drop": list(service.cap_drop),
         "group_add": list(service.group_add),
-        # SELinux would deny access to the mounts, unless they were relabeled. That would change the user's files.
+        # SELinux is turned off for the container, because it would deny access to the mounts. The alternative is to
+        # relabel the mounted files, but that would change the user's files.
         "security_opt": [*service.security_opt, "label=disable"],
         "sysctls": service.sysctls,
     }

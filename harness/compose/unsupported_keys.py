@@ -1,7 +1,7 @@
-"""Names everything in a Compose file that Splitbrain does not apply.
+"""Finds the settings in a Compose file that Splitbrain does not support.
 
-A key is supported if `project_model.py` has a field for it. Any other key is an error, unless it is listed here as
-harmless. So a key that a future Compose adds cannot be dropped silently.
+A key is supported if `project_model.py` has a field for it. Any other key is an error, unless this module lists it as
+harmless. So if a later version of Compose adds a key, Splitbrain will not ignore it silently.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from splitbrain.harness.compose.project_model import Project, Service
 
 HARMLESS_SERVICE_KEYS = frozenset(
     {
-        # These keys concern Compose's commands, or programs that watch containers.
+        # These keys are safe to ignore, because they are meant for Compose's own commands or for monitoring tools.
         *("annotations", "attach", "develop", "label_file", "labels", "logging", "platform", "pull_policy", "tty"),
         *("pull_refresh_after", "build.cache_to", "build.tags", "ports"),
-        # Splitbrain provides the init process, and decides how and when nodes stop.
+        # These keys are ignored because Splitbrain provides its own init process, and decides how and when nodes stop.
         *("init", "stop_grace_period", "stop_signal", "pre_stop", "healthcheck.start_interval"),
         *("deploy.restart_policy.delay", "deploy.restart_policy.max_attempts", "deploy.restart_policy.window"),
-        # These keys only share a machine among containers, or place containers in a swarm.
+        # These keys are safe to ignore. They control how containers share a machine, or where a swarm places them.
         *("blkio_config", "cgroup_parent", "cpu_count", "cpu_percent", "cpu_period", "cpu_quota", "cpu_shares"),
         *("cpuset", "mem_reservation", "mem_swappiness", "oom_kill_disable", "oom_score_adj", "storage_opt"),
         *("deploy.endpoint_mode", "deploy.labels", "deploy.mode", "deploy.placement", "deploy.rollback_config"),
@@ -33,9 +33,11 @@ HARMLESS_SERVICE_KEYS = frozenset(
         *("volumes.bind.propagation", "volumes.consistency", "volumes.volume.labels", "userns_mode"),
     }
 )
-# Compose adds or has already applied these keys, so the user loses nothing.
+# These keys are ignored without a warning. Compose either adds them by itself, or has already applied them while it
+# resolved the file.
 SETTLED_SERVICE_KEYS = frozenset({"depends_on.required", "depends_on.restart", "env_file", "extends", "volumes.bind"})
-# The user chooses the keys of these mappings, so they are no part of a key's path.
+# These sections are keyed by names that the user chooses. Error messages leave those names out of the dotted path of a
+# setting: `networks.backend.priority` is reported as `networks.priority`.
 MAPPINGS_BY_NAME = frozenset({"depends_on", "networks", "ulimits"})
 PROJECT_KEYS = frozenset({"name", "version", "services", "networks", "volumes", "configs", "secrets"})
 BRIDGE_NETWORK_MODES = frozenset({"", "bridge", "default"})
@@ -51,7 +53,10 @@ class UnsupportedKeys(msgspec.Struct, frozen=True):
 
 
 def find_unsupported_keys(document: Mapping[str, Any], project: Project) -> UnsupportedKeys:
-    """Compares the output of `docker compose config` with `project`, which holds the supported part of that output."""
+    """Returns errors and notes about the settings in a Compose file that Splitbrain cannot apply.
+
+    `document` is the output of `docker compose config`, and `project` holds the supported part of it.
+    """
     errors_by_service = {}
     users_by_ignored_key: defaultdict[str, list[str]] = defaultdict(list)
     for name, service in project.services.items():
@@ -72,7 +77,8 @@ def find_unsupported_keys(document: Mapping[str, Any], project: Project) -> Unsu
 
 def _list_unapplied_keys(definition: Mapping[str, Any], service: Service) -> set[str]:
     keys = set(_find_missing_keys(definition, msgspec.to_builtins(service), ""))
-    # The comparison cannot find the following keys, which have no effect on containers either.
+    # A few ignored keys, such as `ports`, are added by hand, because `_find_missing_keys` would not list them. The user
+    # is later told that these keys are ignored.
     keys = {key for key in keys if not key.startswith("ports.")}
     if service.ports:
         keys.add("ports")
@@ -83,13 +89,13 @@ def _list_unapplied_keys(definition: Mapping[str, Any], service: Service) -> set
 
 
 def _find_missing_keys(given: Any, supported: Any, path: str) -> Iterator[str]:
-    """Yields the dotted paths of the keys that have a value in `given`, and do not exist in `supported`."""
+    """Yields the keys that are set in `given` but are missing from `supported`, as paths such as `deploy.mode`."""
     if isinstance(given, list):
         for given_item, supported_item in zip(given, supported, strict=True):
             yield from _find_missing_keys(given_item, supported_item, path)
     elif isinstance(given, dict) and path in MAPPINGS_BY_NAME:
         for name, settings in given.items():
-            # A dependency on a service that is left out is no longer in `supported`.
+            # `name` is missing from `supported` if it is a dependency on a service that is not part of the test.
             if isinstance(settings, dict) and name in supported:
                 yield from (f"{path}.{key}" for key in _find_missing_keys(settings, supported[name], ""))
     elif isinstance(given, dict):
@@ -134,7 +140,10 @@ def _find_unsupported_files(service: Service, document: Mapping[str, Any]) -> It
 
 
 def _describe_replaced_resources(document: Mapping[str, Any], project: Project) -> Iterator[str]:
-    """Yields a note for each setting of networks and volumes that is lost, because each run creates its own."""
+    """Yields notes that tell the user which network and volume settings of the Compose file are ignored.
+
+    They are ignored because each run creates a new network and new volumes.
+    """
     networks = {name for service in project.services.values() for name in service.networks}
     has_network_settings = any(_list_settings(document.get("networks", {}).get(name)) for name in networks)
     if len(networks) > 1 or has_network_settings:
