@@ -40,7 +40,8 @@ from splitbrain.harness.util.text import join_with_and
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.workload import Workload
 
-# By default, a store is tested with one workload per group: the first in the group that its adapter supports.
+# Each tuple lists alternative workloads in order of preference. By default, a run uses one workload from each tuple:
+# the first one that the store's adapter supports.
 DEFAULT_WORKLOAD_GROUPS = (
     ("register", "read-write"),
     ("append", "set"),
@@ -114,9 +115,10 @@ def fit_plan_to_adapter(
 
 
 def fit_plan_to_roles(plan: Plan, capabilities: AdapterCapabilities) -> Plan:
-    """Returns the plan with the adapter's roles and custom faults, and with a load that suits the roles.
+    """Returns the plan with the node roles and custom faults that the adapter declares.
 
-    Raises `UsageError` if `--nodes` contradicts the roles.
+    If there are roles, the default request rate and number of clients are adjusted too. Raises `UsageError` if
+    `--nodes` contradicts the roles.
     """
     if capabilities.roles and plan.cluster == EXTERNAL_CLUSTER:
         raise UsageError(
@@ -176,7 +178,7 @@ def _require_faults_fit_nodes(plan: Plan, faults: Sequence[str], capabilities: A
 
 
 def _require_schedule_fits_nodes(plan: Plan) -> None:
-    """Raises `UsageError` for a schedule with the nodes n1, n2, ... if the store turns out to have other nodes."""
+    """Raises `UsageError` if the fault schedule names nodes that this store does not have."""
     nodes = {node for fault in plan.scheduled_faults for node in fault.parameters["order"]}
     if not nodes.issubset(plan.node_ids):
         raise UsageError(
@@ -234,12 +236,16 @@ def _describe_missing_methods(workload: Workload, capabilities: AdapterCapabilit
 def _exclude_power_cuts_from_chaos(
     faults: tuple[str, ...], topology: Topology, capabilities: AdapterCapabilities, log_message: Callable[[str], None]
 ) -> tuple[str, ...]:
-    """Excludes the faults that lose unsynced data, unless the store promises to survive them or the user names them."""
+    """Keeps `--faults chaos` from injecting faults that lose unsynced data, such as power cuts.
+
+    Such faults stay enabled if the store promises to survive them, or if the user has named them.
+    """
     if capabilities.survives_power_cuts:
         return faults
-    # The `disk` fault (I/O errors) also loses unsynced data, because it ends by discarding the node's unsynced writes.
+    # The `disk` fault (I/O errors) is treated like a power cut, because it too discards the node's unsynced writes.
     descriptions = {POWER.name: "power cuts", DISK.name: "failing disks"}
-    # An aimed fault runs despite an exclusion of its type, and must not expose the other nodes to that type.
+    # A fault for specific nodes, such as `power:n2`, does not count as a request for power cuts on all nodes. So its
+    # type is still excluded. The fault on n2 runs despite that exclusion.
     unaimed_names = [name for name in faults if not is_aimed(name, topology)]
     named_types = {parse_fault_type_from_name(name.removeprefix("-")) for name in unaimed_names}
     excluded_types = [fault_type for fault_type in descriptions if fault_type not in named_types]
@@ -259,7 +265,7 @@ def _expand_compound_faults(plan: Plan, faults: tuple[str, ...], capabilities: A
             f"the adapter of {plan.system} has no method `is_leader`, which {join_with_and(names)} faults need"
         )
     if plan.roles:
-        return faults  # Each role gets those compound faults that suit it.
+        return faults  # With roles, the suitable multi-step faults are chosen later, for each role.
     unsuitable_types = _list_unsuitable_fault_types(plan.cluster, capabilities)
     return expand_to_possible_compound_faults(
         faults, unsuitable_types, node_count=plan.nodes, has_leader=capabilities.has_leader
@@ -273,8 +279,8 @@ def _list_unsuitable_fault_types(cluster: str, capabilities: AdapterCapabilities
 def _is_suitable_fault(fault_type: str, cluster: str, capabilities: AdapterCapabilities) -> bool:
     """Returns whether this store can be tested with a fault type.
 
-    It cannot if its adapter lacks a method that the fault calls. A store that does not promise durability is also
-    spared kills and disk errors, because losing data under them would be no bug.
+    The store's adapter must have all the methods that the fault calls. Kills and disk errors also require a store that
+    promises durability, because otherwise losing data would not be a bug.
     """
     if fault_type == MAINTENANCE.name:
         return bool(capabilities.maintenance)

@@ -1,8 +1,8 @@
 """Finds the user-defined workloads that an adapter lists in its attribute `workloads`.
 
-An entry is the name of a built-in workload, a workload itself, or a Python file next to the adapter. Invariants and
-generators run in the harness, so the harness imports the file that defines them. It imports an adapter's file only if
-that file is needed for a workload.
+Each item of that list is the name of a built-in workload, a workload object, or the path of a Python file. A workload's
+code runs in the harness process, so the harness has to import the file that defines the workload. The adapter's own
+file is imported only if a workload may be defined there.
 """
 
 from __future__ import annotations
@@ -22,9 +22,10 @@ from splitbrain.workloads.catalog import WORKLOADS
 
 
 def with_adapter_workloads(plan: Plan, entries: Iterable[str]) -> Plan:
-    """Returns the plan with these workloads, which the plan's adapter may define. Raises `UsageError`.
+    """Returns the plan with the given workloads, and loads any that are defined by the store's adapter.
 
-    Files are relative to the adapter. A name that is defined nowhere is kept, for the caller to report.
+    Each entry is a workload's name, or a file path relative to the adapter. Unknown names are kept, so that the caller
+    can report them. Raises `UsageError`.
     """
     if plan.system.partition(":")[0] in SHIPPED_ADAPTERS:
         return with_workloads(plan, list(entries))
@@ -43,5 +44,6 @@ def _may_come_from_adapter(name: str) -> bool:
         return False
     if name not in WORKLOADS:
         return True
-    # In a campaign, the adapter of an earlier run may have registered another workload under the same name.
+    # If the name came from an adapter, it must be loaded again. In a campaign, it may have come from a different
+    # adapter that an earlier run used.
     return is_from_adapter(name)

@@ -16,7 +16,7 @@ RESERVED_FDS_PER_NODE = 400
 
 
 def require_file_descriptors(plan: Plan) -> None:
-    """Raises this process's descriptor limit, and raises `ClusterError` if it is still too low for the run."""
+    """Increases this process's limit on open files. Raises `ClusterError` if the limit is still too low for the run."""
     if plan.cluster == "sim":
         return
     raise_file_limit()

@@ -1,7 +1,7 @@
 """Checks the names of an adapter's custom faults, and the names in `--faults` that refer to them.
 
-A plan is validated before its adapter is loaded. At that time, any unknown name may still turn out to be a custom
-fault, so such names are checked later, when the plan is fitted to the adapter.
+A run's settings are validated before its adapter is loaded. An unknown fault name cannot be rejected at that time,
+because the adapter may define it. So such names are checked again once the adapter has been loaded.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ RESERVED_NAMES = frozenset({*FAULT_TYPES, *FAULT_NAMES_BY_KIND, CHAOS, "none"})
 
 
 def is_shipped_adapter(system: str) -> bool:
-    """Returns whether `--system` names an adapter of Splitbrain. None of these has roles or custom faults."""
+    """Returns whether the adapter is one that comes with Splitbrain. Such adapters have no roles or custom faults."""
     return system.partition(":")[0] in SHIPPED_ADAPTERS
 
 
 def may_be_custom_fault(fault_type: str, system: str) -> bool:
-    """Returns whether the adapter that `--system` names might define a fault of this name."""
+    """Returns whether an unknown fault name could be a custom fault, defined by the user's own adapter."""
     return not is_shipped_adapter(system) and _is_valid_custom_name(fault_type)
 
 

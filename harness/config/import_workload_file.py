@@ -1,4 +1,4 @@
-"""Imports a user's file with workloads into the harness, and lists them. The file may be an adapter."""
+"""Imports a user's Python file, such as an adapter, and lists the workloads that the file defines."""
 
 from __future__ import annotations
 
@@ -19,9 +19,10 @@ _added_search_paths: set[str] = set()
 
 
 def import_workload_file(path: Path) -> ModuleType:
-    """Executes a file with the libraries of its `# /// script` block. Exceptions from the file propagate.
+    """Imports a user's Python file, after installing the libraries that its `# /// script` block (PEP 723) lists.
 
-    The libraries come last on `sys.path`, so that they cannot replace those of the harness.
+    The libraries come last on `sys.path`, so that they cannot replace those of the harness. Exceptions from the file
+    propagate to the caller.
     """
     _forget_previous_file()
     known_paths, known_modules = set(sys.path), set(sys.modules)
@@ -38,7 +39,10 @@ def import_workload_file(path: Path) -> ModuleType:
 
 
 def _forget_previous_file() -> None:
-    """Keeps two adapters of one campaign apart if each imports a module of the same name from its own folder."""
+    """Removes the previously imported file's folder from `sys.path`, and its helper modules from `sys.modules`.
+
+    Otherwise, if two adapters each had their own `helpers.py`, the second adapter would get the module of the first.
+    """
     for name in _neighbour_modules:
         sys.modules.pop(name, None)
     sys.path[:] = [entry for entry in sys.path if entry not in _added_search_paths]
@@ -55,7 +59,7 @@ def list_adapter_classes(module: ModuleType) -> list[type[System]]:
 
 
 def list_workload_entries(module: ModuleType) -> list[object]:
-    """Returns the entries of the attribute `workloads` of all adapters in a module."""
+    """Returns the items of the `workloads` attribute of every adapter class in a module."""
     return [entry for adapter in list_adapter_classes(module) for entry in _read_workloads_attribute(adapter)]
 
 
@@ -65,7 +69,7 @@ def _read_workloads_attribute(adapter: type[System]) -> list[object]:
 
 
 def list_declared_workloads(module: ModuleType) -> list[Workload]:
-    """Returns the user-defined workloads that a module has as variables, or in the `workloads` of its adapters."""
+    """Returns the custom workloads in a module. They may be global variables, or be listed by an adapter class."""
     values = {id(value): value for value in (*vars(module).values(), *list_workload_entries(module))}
     workloads = []
     for value in values.values():

@@ -17,9 +17,10 @@ from splitbrain.harness.util.errors import UsageError, require_known_name
 def build_named_fault(
     name: str, topology: Topology, number: int, at_ns: int, until_ns: int, custom_faults: Collection[str] = ()
 ) -> Fault:
-    """Returns the first variant that the name stands for. `number` makes its id unique, and seeds its random choices.
+    """Builds a fault from a name such as `kill` or `kill:leader`. Raises `UsageError` if there is no such fault.
 
-    Raises `UsageError` if there is no such fault.
+    If the name allows several variants, the first one is used. `number` makes the fault's id unique, and seeds the
+    fault's random choices.
     """
     full_name = expand_short_fault_name(name)
     fault_type, _, rest = full_name.partition(":")

@@ -47,7 +47,7 @@ def map_roles_to_counts(entries: Sequence[str]) -> dict[str, int]:
 
 
 def require_counts_fit_roles(counts: NodeCounts, roles: Sequence[RoleLayout], option: str = "--nodes") -> None:
-    """Raises `UsageError` if the form of `--nodes` does not suit the adapter's roles, or there are too many nodes."""
+    """Checks `--nodes` against the adapter's roles. Raises `UsageError` on a mismatch, or for too many nodes."""
     if not roles:
         if counts.by_role:
             raise UsageError(f"this store has no roles, so {option} must be a number, not {','.join(counts.by_role)}")

@@ -42,8 +42,9 @@ MAX_SEEDS = 2**63 - 1
 FOLDER_NAME_PATTERN = re.compile(r"[^/.\x00-\x1f\ud800-\udfff][^/\x00-\x1f\ud800-\udfff]{0,199}")
 
 COMPARISON_SIDES = ("a", "b")
-# To compare the speed of two builds, the clients use them in turns. These are the possible lengths of a turn.
-# Turns are short so that both builds see the same conditions: a busy machine's speed can change within 100 ms.
+# When two builds are compared, their clusters run side by side and take turns to receive requests. These are the
+# possible lengths of a turn. Turns are short because a busy machine's speed can change within 100 ms, and both builds
+# should see the same conditions.
 COMPARISON_TURNS_MS = (20, 50, 100)
 COMPARISON_BASELINE_SHARE = 0.6
 MAX_COMPARISON_BASELINE_SECONDS = 9.0
@@ -71,79 +72,78 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Holds all settings of one run.
 
     Creating a plan never fails, so that the plan of any older run can be loaded. `validate_plan` checks the values.
-
-    Attributes:
-        seconds: The length of the run on the cluster's clock, from the first operation until all faults are healed.
-        rate: The operations per second of an open-loop load. With 0, each worker sends as fast as it gets responses.
-        options: NAME=VALUE for each adapter setting that the user has changed.
-        other_build: The build to which version faults switch nodes.
-        system: The store under test, as a name from `harness/adapters/catalog.py` or as the path of an adapter.
-        name: The folder below `out` that receives the run. A campaign uses its own name.
-        operation_timeout_ms: The mean timeout of an operation. Each operation draws its own timeout.
-        attempt_timeout_ms: The mean timeout of a single attempt of an operation.
-        recovery_seconds: How long the healed cluster may take to elect a leader and to respond.
-        check_seconds: The checker's time budget. A longer run may be checked for as long as it lasted.
-        block: How many consecutive seeds of simulated chaos count as one run.
-        explicit_fields: The fields that the user has set, even to their defaults. They are never drawn or adapted.
-        strategy: The strategy of simulated chaos (`random_sim_run.py`). If it is empty, the seed chooses one.
-        stop_at_violation: Whether the history is checked during the run, so that the first violation ends it.
-        side: The run's side in a comparison of two builds. Both sides run at the same time with the same seed.
-        turn_ms: How long each side of a comparison has the load to itself.
-        at: HOST:PORT of each node of an external cluster.
-        i_own: The hosts of `at` once more, as the user's confirmation that they may be disrupted.
-        promises: The consistency model against which the history is checked.
-        time_scale: How many times slower than the built-in store the tested store reacts to faults.
-        requested_workloads: The workloads before they were adapted to the store, if that has changed them.
-        requested_faults: The faults before they were adapted to the store, if that has changed them.
-        workload_files: The files that define user workloads.
-        schedule: The file from which `scheduled_faults` were loaded.
-        scheduled_faults: A fixed fault schedule, which replaces the drawn one.
-        varied_options: NAME=VALUE for each adapter setting that chaos has chosen. These are not part of `target_name`.
-        role_counts: ROLE=COUNT for each role whose number of nodes the user has changed.
-        roles: The adapter's roles with their nodes, if it declares roles. `nodes` is then their total.
-        fields_set_by_roles: Those of `FIELDS_SET_BY_ROLES` that the user has left to the defaults for such a store.
-        custom_faults: The names of the faults that the adapter defines.
     """
 
     cluster: str = "local"
     nodes: int = 5
     workloads: tuple[str, ...] = ("register", "append")
     faults: tuple[str, ...] = ("partition", "kill")
+    # The length of the run on the cluster's clock, from the first operation until all faults are healed.
     seconds: float = 30.0
+    # The operations per second of an open-loop load. With 0, each client sends as fast as it gets responses.
     rate: float = 600.0
     concurrency: int = 40
     seed: int = 1
     build: str = DEFAULT_BUILD
+    # The adapter settings that the user has changed, each as NAME=VALUE.
     options: tuple[str, ...] = ()
+    # A second build of the store. Version faults switch nodes to this build.
     other_build: str = ""
+    # The store under test: a name from `harness/adapters/catalog.py`, or the path of an adapter.
     system: str = "splitbrain"
     out: str = "results"
+    # The subfolder of `out` in which the run is saved. A campaign sets this to its own folder.
     name: str = "runs"
+    # The mean timeout of an operation. Each operation gets its own random timeout.
     operation_timeout_ms: int = 1000
+    # The mean timeout of a single attempt of an operation.
     attempt_timeout_ms: int = 500
+    # How long the healed cluster may take to elect a leader and to respond.
     recovery_seconds: float = 20.0
+    # The checker's time budget. If the run lasts longer than this, the budget is the length of the run.
     check_seconds: float = 120.0
+    # In the simulator with `--faults chaos`, this many consecutive seeds count as one run.
     block: int = 1
+    # The fields that the user has set, even if to their defaults. Splitbrain never overrides their values.
     explicit_fields: tuple[str, ...] = msgspec.field(default=(), name="given")
+    # How the simulator generates random faults (see `random_sim_run.py`). If it is empty, the seed decides.
     strategy: str = ""
+    # Whether the history is checked during the run, so that the first violation ends the run.
     stop_at_violation: bool = False
     skip_adapter_check: bool = False
+    # When two builds are compared side by side, this says which of the two this run tests: "a" or "b".
     side: str = ""
+    # When two builds are compared, they take turns to receive load. This is the length of a turn.
     turn_ms: int = COMPARISON_TURNS_MS[0]
+    # The HOST:PORT of each node of an external cluster.
     at: tuple[str, ...] = ()
+    # The hosts that the user allows Splitbrain to disrupt. Every host in `at` must be listed here too.
     i_own: tuple[str, ...] = ()
+    # The consistency model against which the history is checked.
     promises: str = "linearizable"
+    # How many times more slowly than the built-in store the tested store reacts to faults.
     time_scale: float = msgspec.field(default=1.0, name="tempo")
     has_leader: bool = msgspec.field(default=True, name="led")
+    # The original workloads, if Splitbrain has changed `workloads` to suit the store.
     requested_workloads: tuple[str, ...] = msgspec.field(default=(), name="asked")
+    # The original faults, if Splitbrain has changed `faults` to suit the store.
     requested_faults: tuple[str, ...] = msgspec.field(default=(), name="asked_faults")
+    # The Python files that define the user's own workloads.
     workload_files: tuple[str, ...] = msgspec.field(default=(), name="own_workloads")
+    # The file from which `scheduled_faults` were loaded.
     schedule: str = ""
+    # A fixed list of faults to inject, instead of faults that are generated from the seed.
     scheduled_faults: tuple[Fault, ...] = msgspec.field(default=(), name="planned")
+    # The adapter settings that `--faults chaos` has chosen, each as NAME=VALUE. `target_name` does not show them.
     varied_options: tuple[str, ...] = ()
+    # The number of nodes for each role, as ROLE=COUNT, where the user has changed it.
     role_counts: tuple[str, ...] = ()
+    # The adapter's roles with their nodes, if it declares roles. `nodes` is then the total over all roles.
     roles: tuple[RoleLayout, ...] = ()
+    # A store with roles has its own defaults for `nodes`, `rate` and `concurrency`. This lists the fields that got
+    # those defaults, because the user did not set them.
     fields_set_by_roles: tuple[str, ...] = ()
+    # The names of the faults that the adapter defines.
     custom_faults: tuple[str, ...] = ()
 
     @property
@@ -158,11 +158,11 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def node_counts(self) -> NodeCounts:
-        """Returns what the user has given as `--nodes`."""
+        """Returns the user's `--nodes` option, which is either a total number of nodes or a count for each role."""
         return NodeCounts(None if self.has_default("nodes") else self.nodes, self.role_counts)
 
     def has_default(self, field: str) -> bool:
-        """Returns whether the user has left one of `FIELDS_SET_BY_ROLES` at its default."""
+        """Returns whether the user has left a field at its default. The field is "nodes", "rate" or "concurrency"."""
         is_unchanged = getattr(self, field) == getattr(Plan(), field) and field not in self.explicit_fields
         return is_unchanged or field in self.fields_set_by_roles
 
@@ -260,7 +260,8 @@ def mark_explicit_fields(plan: Plan, fields_set_by_user: Collection[str]) -> Pla
     changeable = list(FIELDS_DRAWN_BY_CHAOS) if CHAOS in plan.faults else []
     if plan.system != BUILTIN and CHAOS not in plan.faults:
         changeable.append("faults")
-        # A store with roles has other defaults for these fields. Any value but the usual default is clearly the user's.
+        # If the store has roles, these fields get different defaults later. A value that differs from the usual default
+        # must come from the user, and is kept anyway. So a field needs marking only if it equals that default.
         changeable += [name for name in FIELDS_SET_BY_ROLES if getattr(plan, name) == getattr(Plan(), name)]
     changeable.append("promises")
     if plan.system != BUILTIN or CHAOS in plan.faults:

@@ -141,7 +141,8 @@ def _validate_named_faults(plan: Plan) -> None:
                 _validate_aimed_fault(plan, name)
             continue
         require_known_name("fault", name, (*suggestions, *FAULT_NAMES_BY_KIND), suggestions)
-        # Short names such as `isolate-leader` were expanded if only one fault type has them, so any left are ambiguous.
+        # The name is a fault variant without its type. An unambiguous one, such as `isolate-leader`, has already been
+        # expanded to its full name. So this variant must belong to several fault types.
         if name not in SCHEDULABLE_TYPES:
             choices = " or ".join(FAULT_NAMES_BY_KIND[name])
             raise UsageError(f"several fault types have the kind {name!r}; choose {choices}")
@@ -156,13 +157,19 @@ def _validate_named_faults(plan: Plan) -> None:
 
 
 def _validate_aimed_fault(plan: Plan, name: str) -> None:
-    """Checks a name such as `pause:n2`. For a user's adapter, that must wait until its roles are known."""
+    """Checks a fault name that targets specific nodes, such as `pause:n2`.
+
+    The check is skipped for a user's own adapter, because its nodes and roles are not known yet.
+    """
     if is_shipped_adapter(plan.system):
         expand_fault_name(name, plan.topology)
 
 
 def _validate_chaos_faults(plan: Plan) -> None:
-    """Checks `--faults chaos,...`, whose other names must exclude a fault (`-kill`) or enable an opt-in fault."""
+    """Checks the fault names that follow `chaos`, as in `--faults chaos,-kill`.
+
+    Each name must exclude a fault type, enable a fault that is off by default, or target specific nodes.
+    """
     if plan.cluster == EXTERNAL_CLUSTER:
         raise UsageError(f"--faults {CHAOS} needs nodes that Splitbrain starts; name faults that your adapter can do")
     if plan.cluster == "sim":
@@ -213,7 +220,7 @@ def _validate_cluster_size(plan: Plan) -> None:
 
 
 def _validate_adapter_options(plan: Plan) -> None:
-    """Checks the syntax of `--set`. Whether the adapter has these settings is checked when it is loaded."""
+    """Checks that each `--set` has the form NAME=VALUE. The names are checked later, once the adapter is loaded."""
     if plan.system == BUILTIN:
         require_counts_fit_roles(plan.node_counts, roles=())
     if plan.options and plan.system == BUILTIN:
@@ -225,7 +232,10 @@ def _validate_adapter_options(plan: Plan) -> None:
 
 
 def _validate_external_cluster(plan: Plan) -> None:
-    """Checks `--at` and `--i-own`. Each host must be named twice, so that a typo cannot disrupt the wrong machine."""
+    """Checks the options for testing a cluster that is already running.
+
+    Each host in `--at` must be repeated in `--i-own`, so that a typo cannot disrupt the wrong machine.
+    """
     if plan.cluster != EXTERNAL_CLUSTER:
         if plan.at or plan.i_own:
             raise UsageError("--at and --i-own name nodes that run already: add --cluster external")

@@ -21,14 +21,16 @@ from splitbrain.harness.sim.env.environment_parameters import (
 from splitbrain.harness.util.units import MICROSECOND, MILLISECOND
 from splitbrain.raftnode.messages import Limits
 
-# Maps each clock drift that lease reads tolerate, in parts per million, to its probability. 0 turns leases off.
+# Each run picks one of these keys, with the given probability. The key says how much clock drift the leader's lease
+# must tolerate, in parts per million. The key 0 turns lease reads off.
 LEASE_DRIFT_WEIGHTS = {0: 0.8, 110_000: 0.1, 600_000: 0.1}
 COMPACTION_PROBABILITY = 0.5
-# A simulated disk has occasional slow syncs throughout a run. Their mean duration is at most this long.
-# Much slower syncs could make a correct cluster fail the final liveness check, so only temporary faults cause those.
+# A simulated disk has occasional slow syncs during the whole run. This limits their mean duration. If they were much
+# slower, even a correct cluster could fail the liveness check at the end of the run.
 MAX_MEAN_LATE_SYNC_NS = 200 * MILLISECOND
-# If the nodes may have different Raft settings, each node either keeps the shared settings or gets its own.
-# A node with its own settings may also be disruptive, which means that it has no pre-vote and no leader stickiness.
+# These probabilities apply to each node in runs where nodes may have different Raft settings. The first is the chance
+# that the node keeps the cluster's settings. The second is the chance that its own settings turn off pre-vote and
+# leader stickiness, so that it can disrupt a working leader.
 SHARED_LIMITS_PROBABILITY = 0.3
 DISRUPTIVE_NODE_PROBABILITY = 0.2
 

@@ -20,8 +20,8 @@ FaultSpec = tuple[str, str | None, tuple[str, ...], dict[str, Any]]
 """A fault spec holds the type, kind, targets and parameters of a fault. The kind is empty if the type has only one."""
 FaultSampler = Callable[[Random, NodeIds], FaultSpec]
 
-# Some faults repeat after every n-th Raft event of one kind, for example a kill after every third vote.
-# This table gives, for each kind of event, the largest n that may be drawn for "a fault after every n-th event".
+# Some faults are triggered by every n-th Raft event of one kind, such as a kill after every second vote. n is chosen at
+# random. This table gives the largest n for each kind of event.
 TRIGGER_EVENT_STRIDES = {
     "leader-elected": 1,
     "vote-granted": 2,
@@ -119,11 +119,8 @@ def draw_event_triggered_faults(
 ) -> list[Fault]:
     """Generates a sequence of similar faults, each of which starts shortly after an event such as an election.
 
-    The event is chosen at random from `events`. The fault is random too, unless `fault_type` is given.
-
-    In some sequences, each fault lasts until the next one starts. An isolated leader then returns at the very moment at
-    which its successor is cut off. Some sequences also have follow-up faults, which hit the same node again as soon as
-    it is back.
+    The event is chosen at random from `events`. The fault is random too, unless `fault_type` is given. Some sequences
+    also have follow-up faults, which hit the same node again shortly after it has recovered.
     """
     event = rng.choice(events)
     sampler_name = fault_type or rng.choice(list(TRIGGERED_FAULT_SAMPLERS))
@@ -147,6 +144,8 @@ def draw_event_triggered_faults(
         fault_id = f"{name}-{number}"
         at = Trigger(on=event, nth=nth_event, after=_add_jitter(rng, delay_ns, jitter_ratio), within=deadline_ns)
         until = _draw_end_trigger(rng, duration_ns, jitter_ratio)
+        # In some sequences, each fault lasts until the next one starts. For example, an isolated leader rejoins the
+        # cluster just as the next leader is isolated.
         if is_back_to_back and number < FAULTS_PER_SERIES:
             until = Trigger(on=f"{name}-{number + 1}:installed")
         faults.append(_draw_fault(rng, fault_id, sampler, node_ids, at, until))
@@ -199,6 +198,7 @@ def draw_background_packet_faults(rng: Random, node_ids: NodeIds, run_seconds: f
     if not any(rates.values()):
         return []
     parameters = {"order": node_ids, **rates}
+    # The bad network is modelled as a fault, so that it ends with the other faults and the cluster can recover.
     return [Fault("rough", "packets", "packets", ("all",), parameters, 0, last_fault_end_ns(run_seconds))]
 
 
@@ -212,7 +212,8 @@ def draw_timed_faults(
     while at_ns < end_ns:
         until_ns = min(end_ns, at_ns + rng.choice((100, 500, 1_500, 3_000)) * rng.uniform(0.5, 1.5) * MILLISECOND)
         fault_type = rng.choice(fault_types)
-        # Bit rot keeps a node down for good, so a run gets it at most once, and only if the other nodes are a majority.
+        # Bit rot can take a node down permanently, and the remaining nodes must still form a majority. So a run gets at
+        # most one such fault, and only if it has at least three nodes.
         if fault_type == "rot" and (len(node_ids) < 3 or any(fault.family == "rot" for fault in faults)):
             fault_type = "power"
         sampler = partial(_sample_fault_of_type, fault_type)

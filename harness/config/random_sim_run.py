@@ -1,22 +1,15 @@
-"""Generates a random simulated run from a seed: the cluster, the load, the environment parameters and the faults.
+"""Generates a random simulated run from a seed: the cluster, the load, the environment and the faults.
 
-The seed first selects one of the following strategies, which then generates the rest.
+The seed first selects one of three strategies:
 
-- **storm** makes short runs with few operations. It injects faults right after Raft events, for example after every
-  election or every third vote. This strategy finds the most bugs. It finds the bug of the paper's figure 8 in a third
-  of a second, whereas 550 runs of the other strategies did not find it.
-- **swarm** gives each seed a random subset of the fault types, 1 to 9 nodes, and its own timeouts, batch sizes and
-  windows. Features can suppress each other, so leaving some out finds more bugs (Groce et al., "Swarm testing", 2012).
-- **uniform** injects all fault types at random times and a moderate rate, with default limits. It is the baseline for
-  the other two strategies.
+- "storm" makes short runs that inject faults right after Raft events, such as each election. It finds the most bugs.
+- "swarm" enables only a random subset of the fault types, and varies the cluster size and the Raft settings.
+- "uniform" injects all fault types at random times. It is the baseline for the other two strategies.
 
-These strategies stay within what Raft must survive. The control strategy **lying-disk** does not, and runs only on
-request.
+A correct Raft implementation must survive all of these runs. A fourth strategy, "lying-disk", loses data on purpose to
+test the checks, and runs only on request.
 
-A permanently bad network is modelled as a fault, so that it ends with the other faults and lets the cluster recover.
-The limits that a planted bug sets take precedence over the drawn ones.
-
-The order of the random draws in this module must not change, because that would change the run of every seed.
+Do not change the order of the random draws in this module, because that would change the run of every seed.
 """
 
 from __future__ import annotations
@@ -55,7 +48,7 @@ from splitbrain.harness.util.units import MILLISECOND
 TRANSFER_EVENT = "transfer-begun"
 SNAPSHOT_EVENTS = ("snapshot-begun", "snapshot-taken", "snapshot-installed")
 
-# Runs of these strategies may get optional features, such as membership changes or per-node Raft settings.
+# If a run is generated with one of these strategies, it may also get optional features, such as membership changes.
 STRATEGIES_WITH_EXTRAS = ("storm", "swarm")
 MEMBERSHIP_CHANGE_PROBABILITY = 0.25
 SMALL_APPLY_BATCH_PROBABILITY = 0.25
@@ -70,9 +63,9 @@ LIMITS_CHANGE_AT_RESTART_PROBABILITY = 0.4
 QUORUM_LOSS_PROBABILITY = 0.4
 # In a run with lease reads, this is the probability that a node's clock runs too fast or too slow throughout.
 CLOCK_RATE_FAULT_PROBABILITY = 0.5
-# Lease reads are safe only if clock drift is bounded. This table maps each bound to the clock errors that faults use.
-# Drift bounds and clock errors are in parts per million: a clock with an error of 50_000 runs 5 % fast.
-# The errors are small enough that any two clocks stay within the drift bound, even with their natural drift added.
+# Lease reads are safe only if clock drift is bounded. This table maps each drift bound to the clock speeds that faults
+# may use without exceeding that bound. All values are in parts per million: 50_000 is a clock that runs 5 % fast. The
+# speeds leave room for the small drift that every simulated clock has anyway.
 CLOCK_RATES_BY_LEASE_DRIFT = {110_000: (-50_000, 50_000), 600_000: (-500_000, -500_000, -50_000, 50_000)}
 
 ChaosOverrides = Mapping[str, Any]
@@ -82,7 +75,7 @@ ChaosOverrides = Mapping[str, Any]
 class ChaosConfig(msgspec.Struct, frozen=True):
     """Holds the randomly generated settings of a simulated run: its cluster size, load, environment and faults.
 
-    The seed also decides the clients' operations, but the workloads generate those.
+    The clients' operations are not included, because the workloads generate them.
     """
 
     strategy: str
@@ -99,7 +92,8 @@ class ChaosConfig(msgspec.Struct, frozen=True):
 def generate_random_sim_run(seed: int, strategy: str = "", overrides: ChaosOverrides | None = None) -> ChaosConfig:
     """Generates the settings and faults of a simulated run from a seed.
 
-    If `strategy` is empty, the seed also chooses the strategy. Values in `overrides` replace the generated ones.
+    If `strategy` is empty, the seed also chooses the strategy. Values in `overrides` replace the generated ones. They
+    come from the user, or from a planted bug that needs certain settings.
     """
     overrides = overrides or {}
     rng = _create_rng(seed, "chaos")
@@ -146,6 +140,8 @@ def _replace_limits(chaos: ChaosConfig, **changes: Any) -> ChaosConfig:
 # An overridden value is still drawn and then discarded, so that an override does not shift the later draws.
 
 
+# This strategy finds the bug from figure 8 of the Raft paper in a third of a second. The other strategies did not find
+# that bug in 550 runs.
 def _draw_storm_run(rng: Random, overrides: ChaosOverrides) -> ChaosConfig:
     node_count = overrides.get("nodes", rng.choice((3, 3, 3, 4, 5, 5)))
     seconds = overrides.get("seconds", rng.uniform(3.0, 10.0))
@@ -154,7 +150,8 @@ def _draw_storm_run(rng: Random, overrides: ChaosOverrides) -> ChaosConfig:
     events = [event for event in TRIGGER_EVENT_STRIDES if event not in {"configured", *SNAPSHOT_EVENTS}]
     if rng.random() < STORM_TRANSFER_PROBABILITY and node_count > 1:
         faults += draw_timed_faults(rng, node_ids, seconds, ("transfer",), rng.uniform(0.5, 3.0))
-        # Each series of faults is triggered by a random entry of `events`. Extra copies make transfers more likely.
+        # Faults are triggered by an event that is picked at random from `events`. The start of a leadership transfer is
+        # added three more times, so that it is picked more often.
         events += [TRANSFER_EVENT] * 3
     else:
         events.remove(TRANSFER_EVENT)
@@ -176,6 +173,8 @@ def _draw_storm_run(rng: Random, overrides: ChaosOverrides) -> ChaosConfig:
     )
 
 
+# One type of fault can hide the bugs that another would expose, so leaving some types out finds more bugs. See Groce et
+# al., "Swarm testing", 2012.
 def _draw_swarm_run(rng: Random, overrides: ChaosOverrides) -> ChaosConfig:
     node_count = overrides.get("nodes", rng.choice((1, 2, 3, 3, 3, 4, 5, 5, 5, 6, 7, 9)))
     seconds = overrides.get("seconds", rng.uniform(6.0, 15.0))
@@ -238,11 +237,11 @@ _STRATEGY_FUNCTIONS: dict[str, Callable[[Random, ChaosOverrides], ChaosConfig]] 
 
 
 def _add_membership_changes(rng: Random, chaos: ChaosConfig) -> ChaosConfig:
-    """Adds membership changes at random times, and faults that start when a node adopts a new configuration.
+    """Adds membership changes to a run. May also add faults that start right after a membership change.
 
-    A removed node keeps running. Pre-vote and leader stickiness are therefore turned on, because that node would
-    otherwise disrupt the cluster forever (thesis 4.2.3). Bit rot is left out, because it could permanently take out a
-    node that a smaller configuration needs.
+    A node that is removed from the cluster keeps running, and could disrupt the cluster forever (Raft thesis, 4.2.3).
+    To prevent that, pre-vote and leader stickiness are turned on. Bit rot faults are removed, because they take a node
+    down permanently, and a smaller cluster may need that node.
     """
     node_ids = _make_node_ids(chaos.nodes)
     faults = [fault for fault in chaos.faults if fault.family != "rot"]
@@ -302,7 +301,8 @@ def _adapt_faults_to_leases(rng: Random, chaos: ChaosConfig, lease_drift: int) -
 def _add_mixed_limits(seed: int, rng: Random, chaos: ChaosConfig) -> ChaosConfig:
     """Gives each node its own random Raft settings, such as timeouts and batch sizes.
 
-    Some of these runs also test disaster recovery: a majority of the nodes lose their disks after the run.
+    With some probability, a test of disaster recovery is added too: a majority of the nodes lose their disks at the
+    end.
     """
     shared = chaos.conditions.limits
     has_membership_changes = any(fault.family == MEMBERS.name for fault in chaos.faults)

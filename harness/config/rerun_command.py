@@ -31,7 +31,8 @@ COMMAND_FIELDS = (
     "name",
 )
 RENAMED_OPTIONS = {"promises": "consistency", "workloads": "workload", "seconds": "time"}
-# The description of a run omits these fields, because its name already shows them or the user did not set them.
+# These fields are left out when a run's non-default settings are listed. Either the run's name already shows them, or
+# they do not come from the user.
 FIELDS_OMITTED_FROM_DESCRIPTION = frozenset(
     {
         *FIELDS_SET_BY_ADAPTER,
@@ -49,7 +50,8 @@ def format_run_command(plan: Plan) -> str:
         if value is not None:
             argv += [f"--{RENAMED_OPTIONS.get(field, field).replace('_', '-')}", value]
     settings = plan.options
-    # Store settings that the seed chooses need no `--set`, because the same seed chooses the same values again.
+    # If the store's settings were chosen at random from the seed, they need no `--set`. The rerun has the same seed, so
+    # it chooses the same values.
     if not plan.varies_settings:
         settings += plan.varied_options
     for setting in settings:
@@ -66,7 +68,7 @@ def format_run_command(plan: Plan) -> str:
 
 
 def format_rerun_command_outside_campaign(plan: Plan) -> str:
-    """Returns the command that repeats one run of a campaign or comparison in the default results folder."""
+    """Returns the command that repeats a run. The new run is saved in the default folder, not in the campaign's."""
     return format_run_command(msgspec.structs.replace(plan, out=Plan().out, name=Plan().name))
 
 

@@ -24,7 +24,8 @@ from splitbrain.harness.config.import_workload_file import (
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.workload import Workload
 
-# Users could give these names to their own workloads before a built-in one had them. Such a file takes precedence.
+# A user's workload may have one of these names, and then replaces the built-in workload of that name. This keeps user
+# files working that were written before the built-in workload existed.
 REPLACEABLE_BUILT_IN_WORKLOADS = frozenset({"watch"})
 
 _source_files_by_workload: dict[str, str] = {}
@@ -107,7 +108,8 @@ def _validate_user_workload(workload: Workload, path: Path, file: str) -> None:
     if source is None:
         may_replace = workload.name in REPLACEABLE_BUILT_IN_WORKLOADS
     else:
-        # Adapters may share a workload, or use the same name for different ones. Each run registers its own again.
+        # A workload name may be registered again if an adapter is involved. In a campaign, several adapters may use the
+        # same name, and each run registers the workloads of its own adapter.
         may_replace = source == str(path) or bool({source, str(path)} & _adapter_files)
     if workload.name in WORKLOADS and not may_replace:
         raise UserWorkloadError(f"{file} has a workload {workload.name!r}, but that name is taken: choose another one")
