@@ -1,7 +1,9 @@
-"""Starts a container's program through `harness/process/container_launcher.py`, which needs nothing in the image.
+"""Starts a container's program through a launcher script, `harness/process/container_launcher.py`.
 
-The OCI runtime could install a seccomp filter itself, and send its listener to a `listenerPath`. But Docker 20.10 drops
-that field, and a custom profile replaces Docker's default one. The launcher's filter is added to the default profile.
+The launcher works in any image. It can install a seccomp filter that intercepts the program's file system calls.
+
+A custom seccomp profile in Docker cannot do this job. It would replace Docker's default profile, and Docker 20.10 drops
+the profile's `listenerPath`, which is needed to receive the intercepted calls.
 """
 
 from __future__ import annotations
@@ -43,18 +45,26 @@ def build_container_launch(
     data_folders: Sequence[str] = (),
     disk_socket_folder: Path | None = None,
 ) -> ContainerLaunch:
-    """Returns the settings of a container that runs `command` under the launcher. Raises `ClusterError`.
+    """Returns the settings of a container that starts `command` through `container_launcher.py`.
 
-    `environment` must include the image's variables. With `run_as`, the container must start as root, and
-    `data_folders`, which are paths in the container, are given to that user. `disk_socket_folder` comes from
-    `DiskDaemonClient.create_launcher_folder`, and turns on the interception of file system calls.
+    Args:
+        command: The program and its arguments.
+        environment: The environment variables, including those that the image sets.
+        run_as: The user who runs `command`. If this is set, the container itself must start as root.
+        data_folders: Folders in the container whose owner is changed to `run_as`.
+        disk_socket_folder: A folder from `DiskDaemonClient.create_launcher_folder`. If this is set, the program's file
+        system calls are intercepted.
+
+    Raises:
+        ClusterError: The host's Python, which runs the launcher, cannot be copied.
     """
     binds = {str(ensure_portable_python(LAUNCHER_MODULES)): {"bind": PYTHON_MOUNT_POINT, "mode": "ro,z"}}
     socket_path = ""
     if disk_socket_folder:
         binds[str(disk_socket_folder)] = {"bind": SOCKET_MOUNT_POINT, "mode": "ro,z"}
         socket_path = f"{SOCKET_MOUNT_POINT}/{SOCKET_FILE_NAME}"
-    # A library that the image preloads, such as jemalloc, is built for the image's C library and not for the host's.
+    # LD_PRELOAD is cleared for the launcher script, and passed on only to the store's program. The launcher uses the
+    # host's C library, but a preloaded library such as jemalloc is built for the image's C library.
     ld_preload = environment.get("LD_PRELOAD", "")
     launcher_environment = dict(environment)
     if ld_preload:

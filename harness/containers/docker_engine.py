@@ -131,8 +131,8 @@ def _is_owner_dead(labels: dict[str, str]) -> bool:
     except ProcessLookupError:
         return True
     except PermissionError:
-        # The pid belongs to a process of another user. If /proc hides that process, assume that the owner is still
-        # alive.
+        # A process of another user has this pid. If its start time can be read, it differs from the recorded one, so
+        # the pid has been reused. If /proc hides the process, assume that the original process is still alive.
         return bool(format_owner_process_label(int(pid)))
     return True
 

@@ -18,9 +18,10 @@ class DlPhdrInfo(ctypes.Structure):
 
 
 def list_shared_objects(libc: ctypes.CDLL) -> dict[int, str]:
-    """Returns the paths of the loaded shared objects by their address.
+    """Maps the load address of each loaded shared library to its path.
 
-    These paths end in the names that the loader searches for, while /proc/self/maps has the targets of symbolic links.
+    This uses dl_iterate_phdr(3), because it returns the names that the dynamic loader searches for, such as
+    `libz.so.1`. /proc/self/maps would show the targets of those symbolic links instead.
     """
     paths_by_address = {}
 
@@ -38,11 +39,11 @@ def main(folder: str, *module_names: str) -> None:
     sys.path.insert(0, folder)
     for name in module_names:
         __import__(name)
-    # `os.execvpe` imports a module on its first use, through this function.
+    # This call imports a module that `os.execvpe` needs later. Without it, that module would be missing from the list.
     os.get_exec_path()
     files_by_module = {}
     for name, module in sys.modules.items():
-        # Some modules have a second name, as `posixpath` has `os.path`.
+        # Aliases are skipped. For example, `os.path` is only another name for `posixpath`.
         spec = getattr(module, "__spec__", None)
         if spec and spec.has_location and spec.name == name:
             files_by_module[name] = spec.origin

@@ -1,7 +1,7 @@
-"""Copies the host's Python into a folder from which it runs in any container, even in an otherwise empty one.
+"""Copies the host's Python into a folder from which it can run in any container, even an empty one.
 
-The folder holds the interpreter, its dynamic loader and shared libraries, and the modules that one program imports. The
-loader is executed directly, so nothing in the image is used, and the image's C library may be another one or missing.
+The folder holds the interpreter, the dynamic loader, the shared libraries, and only the Python modules that are needed.
+The copied loader starts the interpreter, so it does not matter which C library the image has, if any.
 """
 
 from __future__ import annotations
@@ -21,7 +21,8 @@ import msgspec
 from splitbrain.harness.cache_directory import cache_folder
 from splitbrain.harness.cluster import ClusterError
 
-# The interpreter and its libraries keep their usual places, because some builds refer to `$ORIGIN/../lib`.
+# The copy keeps the usual layout with `bin` and `lib`, because some Python builds find their libraries through
+# `$ORIGIN/../lib`.
 INTERPRETER = "bin/python"
 LOADER = "lib/ld.so"
 LIBRARIES = "lib"
@@ -39,16 +40,17 @@ class LoadedFiles(msgspec.Struct, frozen=True):
 
 
 def portable_python_command(folder: str, main_module: ModuleType) -> tuple[str, ...]:
-    """Returns the command that runs a module with the Python in a folder of `ensure_portable_python`."""
+    """Returns the command that runs a module with the copy of Python that `ensure_portable_python` has made."""
     loader = (f"{folder}/{LOADER}", "--library-path", f"{folder}/{LIBRARIES}")
-    # In UTF-8 mode, Python needs no codec for the image's locale.
+    # UTF-8 mode is turned on, so that Python does not need a codec for the image's locale.
     python = (f"{folder}/{INTERPRETER}", "-I", "-S", "-X", "utf8")
-    # The module is named by its file, because the options -m and -c import further modules.
+    # The module is run by its file path. The options -m and -c would import more modules, which this minimal copy of
+    # Python may not have.
     return (*loader, *python, f"{folder}/{MODULES}/{main_module.__name__.replace('.', '/')}.pyc")
 
 
 def ensure_portable_python(modules: Sequence[ModuleType]) -> Path:
-    """Returns a cached folder with a Python that can import `modules`. Raises `ClusterError`.
+    """Returns a cached folder with a minimal copy of Python that can import `modules`. Raises `ClusterError`.
 
     These modules may import only each other and the standard library.
     """
@@ -76,7 +78,7 @@ def _source_of_module(module: ModuleType) -> Path:
 
 
 def _copy_python(modules: Sequence[ModuleType], folder: Path, sources_folder: Path) -> None:
-    # Without their `__init__.py`, the modules' packages are namespace packages, which import nothing else.
+    # The packages' `__init__.py` files are not copied, so that importing these modules pulls in no other modules.
     for module in modules:
         _copy_file(_source_of_module(module), sources_folder / f"{module.__name__.replace('.', '/')}.py")
     loaded = _list_loaded_files(modules, sources_folder)
@@ -88,7 +90,7 @@ def _copy_python(modules: Sequence[ModuleType], folder: Path, sources_folder: Pa
         _copy_module(name, Path(file), folder / MODULES)
     # This file replaces Python's search for its standard library; see `sys.path` initialization in Python's manual.
     (folder / f"{INTERPRETER}._pth").write_text(f"../{MODULES}\n", encoding="ascii")
-    # Containers may run as any user, whatever the umask is here.
+    # All users get access to the files, regardless of the umask, because a container may run as any user.
     for path in (folder, *folder.rglob("*")):
         path.chmod(0o755)
 
@@ -109,7 +111,8 @@ def _copy_module(name: str, file: Path, modules_folder: Path) -> None:
         packages.append(last_name)
     target = modules_folder.joinpath(*packages, file.name)
     if file.suffix == ".py":
-        # Containers cannot write to the folder, so they would compile the source again at every start.
+        # The module is compiled now, because containers cannot write .pyc files to this read-only folder. They would
+        # otherwise compile the source at every start.
         py_compile.compile(str(file), str(target.with_suffix(".pyc")), dfile=name, doraise=True, optimize=0)
     else:
         _copy_file(file, target)

@@ -31,7 +31,8 @@ from splitbrain.harness.containers.images import (
 PACKAGES_REPOSITORY = "splitbrain-packages"
 DOCKERFILE_REPOSITORY = "splitbrain-built"
 EMPTY_IMAGE_TAG = "splitbrain-empty:1"
-# An adapter with `packages` may start its nodes with a Python script, without naming this package.
+# Python is always added to an image that is built from Debian packages, because an adapter may start its nodes with a
+# Python script.
 PYTHON_PACKAGE = "python3"
 
 UNMOUNTED_TOP_FOLDERS = frozenset(
@@ -91,9 +92,9 @@ def _ensure_store_package_image(packages: Sequence[str], report_progress: Progre
 
 
 def _ensure_host_files_image(adapter_folders: Iterable[str], engine: Engine) -> Image:
-    """Returns an image with which containers run the programs that are installed on the host.
+    """Returns an empty image, together with the host folders to mount into it.
 
-    The image itself is empty. The result lists the host's folders that the containers must mount to get those programs.
+    With these mounts, a container can run the programs that are installed on the host.
     """
     needed_folders = {Path(folder).resolve() for folder in [*adapter_folders, sys.prefix, sys.base_prefix] if folder}
     for folder in needed_folders:
