@@ -1,10 +1,12 @@
 """Runs a campaign, which is a test matrix, from start to end. As many runs as the machine allows execute in parallel.
 
-`config.py` reads the campaign's file. `matrix.py` expands it into "cells": configurations, each with its seeds.
-`campaign_folder.py` creates or resumes the results folder. `job_dispatcher.py` takes jobs from `scheduler.py`, has an
-executor run them, appends the results to the journal (`journal.py`), and counts them (`aggregate_results.py`).
+- `config.py` reads the campaign's file.
+- `matrix.py` expands it into configurations (called cells in the code), each with its seeds.
+- `campaign_folder.py` creates or resumes the results folder.
+- `job_dispatcher.py` runs the jobs that `scheduler.py` chooses.
+- `journal.py` stores the results, and `aggregate_results.py` counts them.
 
-Outcomes are final: only a run that says nothing about the store is ever repeated.
+A run that passed or found a violation is never retried. Only a run with an infrastructure error may be.
 """
 
 from __future__ import annotations
@@ -69,7 +71,7 @@ def run_campaign(
 
     Raises:
         UsageError: A run's settings are invalid, its build does not exist, or the campaign is already running.
-        ClusterError: A build is not available, for example because git is missing or its formats are incompatible.
+        ClusterError: A build cannot be used, for example because git is missing or the build is incompatible.
         ResultsWriteError: The results cannot be written.
     """
     _warn_about_referenced_files(campaign, file, progress)

@@ -86,7 +86,10 @@ def _point_link_to_folder(link: Path, folder: Path, progress: ProgressReporter) 
 def _lock_resumable_campaign(
     folder: Path, digest: str, progress: ProgressReporter, locks: contextlib.ExitStack
 ) -> CampaignMetadata | None:
-    """Locks a campaign's folder, and returns its metadata if the campaign is unfinished and nothing has changed since.
+    """Locks a campaign's folder, and returns the campaign's metadata if it can be resumed. Otherwise returns None.
+
+    An unfinished campaign can be resumed if its settings, the builds under test and Splitbrain itself are all
+    unchanged.
 
     Raises:
         UsageError: Another process is still running the campaign.

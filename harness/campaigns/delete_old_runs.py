@@ -1,7 +1,7 @@
-"""Deletes run folders according to a campaign's `[keep]` table, when they are too old or take too much disk space.
+"""Deletes run folders that are too old or take too much disk space, according to a campaign's `[keep]` table.
 
-Failing runs are deleted only if no passing runs are left to delete. The oldest ones go first, and the last run that
-shows each distinct failure is never deleted. A campaign's summary, tables and pages are always kept.
+Passing runs are deleted before failing runs, and older runs before newer ones. At least one run is kept for each
+distinct failure. A campaign's summary, tables and pages are never deleted.
 """
 
 from __future__ import annotations

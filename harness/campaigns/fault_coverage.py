@@ -47,7 +47,10 @@ def _group_runs_by_store(
 
 
 def _name_store(plan: Plan, run: RunResult) -> str:
-    """Returns a name such as "etcd, 3 nodes". A campaign's plan does not know the adapter's roles, but its run does."""
+    """Returns a name for the tested store, such as "etcd, 3 nodes".
+
+    If the store has roles, the number of nodes is taken from `run`, because `plan` does not have the roles.
+    """
     node_count = sum(len(role.nodes) for role in run.roles) or plan.nodes
     name = f"{plan.target_name}, {format_count(node_count, 'node')}"
     if plan.role_counts:
@@ -56,10 +59,9 @@ def _name_store(plan: Plan, run: RunResult) -> str:
 
 
 def combine_run_coverage(runs: Sequence[RunResult]) -> CoverageMap:
-    """Adds up which faults and crash points several runs have tried.
+    """Combines the fault coverage of several runs: which faults they injected, and where they crashed nodes.
 
-    A single run's coverage has two sets of counters: what that run tried, and what all runs ever have tried. In the
-    result, the first set holds the sum over `runs`.
+    In the result, `this_run` holds the sum over `runs`, and `so_far` also includes all earlier runs.
     """
     coverages = [run.coverage for run in runs if run.coverage is not None]
     kinds = _combine_fault_kind_counts(coverages)
@@ -86,9 +88,9 @@ def combine_run_coverage(runs: Sequence[RunResult]) -> CoverageMap:
 def _compute_total_after_all_runs(counts: Sequence[tuple[float, float]]) -> float:
     """Returns the final value of a counter to which every run adds, such as the number of faults ever injected.
 
-    `counts` has one pair per run: how much the run added, and the total that it saw at its end. Parallel runs on other
-    machines do not see each other's additions. If two runs start at 100 and add 5 each, both see 105, but the result is
-    110.
+    `counts` has one pair per run: how much the run added, and the total that the run reported. The largest reported
+    total may be too low, because parallel runs do not see each other's additions. For example, two runs that start at
+    100 and add 5 each both report 105. This function then returns 110.
     """
     before_campaign = min(total - own for own, total in counts)
     return max(before_campaign + sum(own for own, _ in counts), *(total for _, total in counts))

@@ -54,9 +54,8 @@ class JobDispatcher:
         )
         self._results = CampaignResults(metadata.cells, folder)
         self._known_failures = read_known_failures(Path(metadata.known_failures_file))
-        # Seeds are simulated without writing files, so a failing seed is run again to write its results folder. One
-        # such rerun is enough for each distinct failure. This set has the failures whose rerun has been queued, as
-        # (configuration index, failure signature).
+        # The failures for which a rerun has been queued, as (configuration index, failure signature). A rerun simulates
+        # a failing seed again to write its results folder, and one rerun per failure is enough.
         self._rerun_signatures: set[tuple[int, str]] = set()
         self._priority_jobs: list[Job] = []  # Reruns and retries wait here, and start before any new job.
         self._submitted_jobs: dict[JobKey, Job] = {}
@@ -226,15 +225,14 @@ class JobDispatcher:
             self._queue_reruns_of_failed_seeds(cell, result)
 
     def _queue_reruns_of_failed_seeds(self, cell: Cell, result: JobResult) -> None:
-        """Queues some of a job's failing seeds to run again, this time with a results folder that the user can inspect.
+        """Queues failing seeds to be simulated again, this time with a results folder that the user can inspect.
 
-        The first simulation wrote no files. One rerun is queued for each distinct failure of each configuration. If the
-        user listed the seeds explicitly, the first failing seed of each job is rerun too, even if its failure is not
-        new.
+        Only one seed is rerun for each distinct failure of a configuration.
         """
         failed_rows = [row for row in result.rows if row.outcome == Outcome.VIOLATION]
         for index, row in enumerate(failed_rows):
             key = result.cell, next(iter(row.signatures), "")
+            # If the user has chosen the seeds, each job's first failing seed is rerun even if its failure is not new.
             if key not in self._rerun_signatures or (index == 0 and not cell.fresh):
                 self._rerun_signatures.add(key)
                 rerun = make_rerun_job(result.cell, cell, row.seed, str(self._folder.parent), self._folder.name)
@@ -244,7 +242,7 @@ class JobDispatcher:
         try:
             self._known_failures = read_known_failures(Path(self._metadata.known_failures_file))
         except UsageError as error:
-            # The user may be editing the file of known failures at this moment.
+            # The file of known failures may be invalid only because the user is editing it, so the campaign continues.
             self._progress.print_message(f"using the list of known failures as it was before: {error}")
         return CampaignReport(
             folder=self._folder,

@@ -44,11 +44,11 @@ from splitbrain.harness.util.text import format_count
 
 logger = logging.getLogger("splitbrain")
 
-# Seeds that are simulated in bulk have no results folder, so their failure messages go into the job's result. To keep
-# that small, each seed keeps only this many messages, but at least one for each distinct violation.
+# A simulated seed without a results folder keeps its failure messages in the job's result. To keep the result small,
+# only this many messages are kept per seed. More are kept if the seed has more distinct violations.
 MAX_REASONS_PER_SEED = 3
-# To see which other symptoms a bug can cause, a failing seed is simulated again with each of these "salts". A salt is a
-# second seed, which changes the random behaviour of the network, disks and clocks, but not the operations or faults.
+# A failing seed is simulated again with each of these extra seeds (salts), to see which other symptoms its bug can
+# cause. A salt changes the random behaviour of the network, disks and clocks, but not the operations or faults.
 VARIANT_SALTS = range(1, 7)
 
 JobKey = tuple[int, int, bool]
@@ -59,14 +59,14 @@ class Job(msgspec.Struct, frozen=True):
     """A unit of work in a campaign: one or more seeds to run with one configuration."""
 
     cell: int  # The index of the job's configuration in the campaign's test matrix.
-    # The job's index within its configuration. A job that only repeats an earlier failing seed has no index of its own,
-    # so this field holds that seed instead.
+    # Tells apart the jobs of one configuration. It is normally a counter (0, 1, 2, ...). For the rerun of a failing
+    # seed, it is that seed.
     number: int
     plan: Plan  # The run settings, including the job's first seed.
     seeds: tuple[int, ...]
-    keeps_folder: bool = True  # Whether the job writes a results folder. Such a job has exactly one seed.
-    # Seeds are usually simulated without writing files. This is True for a job that repeats a seed that failed in such
-    # a simulation, in order to write its results folder.
+    keeps_folder: bool = True  # If True, the job has exactly one seed and writes a results folder.
+    # True if this job runs a failing seed again in order to write its results folder, which the first simulation
+    # skipped.
     is_rerun: bool = False
     scenario: str = ""  # The path of a scenario file to run, or "" to generate a scenario from the plan.
     # Which faults earlier runs have tried, so that this run can prefer other faults. A local run reads this from the
@@ -86,8 +86,7 @@ class SeedResult(msgspec.Struct, array_like=True, omit_defaults=True):
     operations: tuple[int, int, int]  # The numbers of operations that completed as ok, fail and info.
     wall_seconds: float
     simulated_seconds: float = 0.0
-    # Messages that say why the run did not pass. The first messages describe the violations in `signatures`, in the
-    # same order. Any others follow.
+    # Messages that say why the run did not pass. The list starts with one message for each entry of `signatures`.
     reasons: tuple[str, ...] = ()
     run: str = ""  # This is the name of the run's folder, if it has one.
     signatures: tuple[str, ...] = ()  # Short labels for the run's violations, the most specific one first.
@@ -111,8 +110,9 @@ class JobResult(msgspec.Struct, frozen=True):
     # The simulator records when a run gets into certain rare situations of the protocol. This maps the name of each
     # such situation to the number of runs that got into it.
     probe_counts: dict[str, int] = msgspec.field(default_factory=dict, name="seen")
-    # One bug can show different symptoms (signatures), so failing runs are simulated again with other timing. This maps
-    # the symptom of each original failure to how often each symptom appeared in those simulations.
+    # One bug can show different symptoms, so a failing run is simulated again with other timing. This counts the
+    # symptoms (signatures) of those simulations. For example, {"A": {"A": 5, "B": 2}} means that a run with the symptom
+    # A showed A five times and B twice.
     variant_signatures: dict[str, dict[str, int]] = msgspec.field(default_factory=dict, name="ways")
     tries: int = 1
     is_rerun: bool = msgspec.field(default=False, name="witness")
@@ -130,8 +130,8 @@ PlanRunner = Callable[[Plan, ProgressReporter, list[str] | None], RunResult]
 def run_test_for_campaign(plan: Plan, progress: ProgressReporter, argv: list[str] | None = None) -> RunResult:
     """Executes one run of a campaign.
 
-    Every run records a command with which the user can repeat it. Here, that command is given an output folder outside
-    the campaign's folder, so that a manual repeat does not mix with the campaign's own runs.
+    The run records a command with which the user can repeat it. That command writes to the default results folder, so
+    that a manual repeat does not mix with the campaign's own runs.
     """
     return run_plan(plan, progress, argv, format_rerun_command_outside_campaign(plan))
 
@@ -170,8 +170,8 @@ def run_job(job: Job, runner: PlanRunner = run_test_for_campaign) -> JobResult:
 def _find_variants_of_failures(plan: Plan, rows: Sequence[SeedResult]) -> dict[str, dict[str, int]]:
     """Finds out which other symptoms each failure can have, by simulating its seed again with other timing.
 
-    Returns, for the main symptom (signature) of each failure, how often each symptom appeared. If several seeds have
-    the same main symptom, only the first one is simulated again.
+    For example, the result {"A": {"A": 5, "B": 2}} means that a seed with the symptom A showed A five times and B
+    twice. If several seeds failed with the same symptom, only the first is simulated again.
     """
     variants: dict[str, dict[str, int]] = {}
     for row in rows:

@@ -66,10 +66,10 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return bool(self.signatures & other.signatures)
 
     def subtract_entry(self, other: KnownFailure) -> KnownFailure | None:
-        """Returns what remains of this entry after `other` has replaced a part of it, or None if nothing remains.
+        """Returns this known-failure entry minus the builds or symptoms in `other`, or None if nothing is left.
 
-        For example, if this entry lists the symptoms A and B, and `other` lists A, the result lists only B. If this
-        entry lists builds that `other` does not, the result keeps those builds with all symptoms.
+        For example, if this entry lists the symptoms A and B, and `other` lists A, the result lists only B. Builds are
+        subtracted first. If any builds remain, the symptoms are left unchanged.
         """
         if remaining_builds := tuple(build for build in self.planted if build not in other.planted):
             return replace(self, planted=remaining_builds)
@@ -156,8 +156,8 @@ def write_known_failures(path: Path, failures: Sequence[KnownFailure]) -> None:
 def _insert_or_replace_entry(text: str, failure: KnownFailure) -> str:
     """Returns the text of the file of known failures, with the entry `failure` added.
 
-    The new entry replaces any old entries for the same failure, at the position of the first one. If there are none, it
-    goes at the end. An old entry that also lists other symptoms or builds stays in the file, with only those.
+    If the file already has entries for the same failure, the new entry replaces them in place. Otherwise it is
+    appended. If a replaced entry also covered other symptoms or builds, an entry for those remains in the file.
     """
     overlapping = _locate_overlapping_entries(text, failure)
     if not overlapping:

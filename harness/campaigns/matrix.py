@@ -36,8 +36,8 @@ from splitbrain.harness.runner.simulate_git_revision import differs_from_loaded_
 from splitbrain.harness.util.errors import UsageError
 
 MAX_JOBS = 100_000
-# With `seeds = "fresh"`, a configuration runs consecutive seeds from a pseudo-random start, up to this many. The start
-# is a multiple of this number, so that seeds from different starts never overlap.
+# With `seeds = "fresh"`, a configuration runs at most this many consecutive seeds. The first seed is a pseudo-random
+# multiple of this number, so two different ranges of seeds never overlap.
 MAX_FRESH_SEEDS = 10_000_000
 FRESH_SEEDS_PATTERN = re.compile(r"fresh(?:\s+(\d+))?")
 # A comma separates two settings only if NAME= follows it, because a value may contain commas.
@@ -67,10 +67,9 @@ class Cell(msgspec.Struct, frozen=True):
 
     @property
     def in_memory(self) -> bool:
-        """Returns whether the seeds are simulated in batches, without writing a results folder unless a seed fails.
+        """Returns whether this configuration's seeds are simulated in batches, which write no results folders.
 
-        A batch uses the code that is already loaded. So it cannot test a build from another git revision, which needs a
-        separate process.
+        A batch runs the store's code from the current process. So a build from another git revision cannot use batches.
         """
         has_many_seeds = self.fresh or self.plan.block > 1
         return self.plan.cluster == "sim" and has_many_seeds and not differs_from_loaded_revision(self.plan.build)
@@ -100,7 +99,7 @@ def expand_campaign(campaign: Campaign, file: Path, folder_name: str) -> tuple[C
     """Returns all configurations that a campaign will run, starting with its regression tests.
 
     Raises:
-        UsageError: A cell is invalid, a run is listed twice, or the campaign has no runs or too many.
+        UsageError: A configuration is invalid, a run is listed twice, or the campaign has no runs or too many.
     """
     cells = [*_load_regression_cells(campaign, file), *_generate_cells(campaign, folder_name, file)]
     try:
@@ -132,8 +131,8 @@ def _reject_duplicate_runs(campaign_name: str, cells: Iterable[Cell]) -> None:
         if cell.regression or cell.scenario:
             continue
         earlier_seeds = seeds_by_plan.setdefault(replace(cell.plan, seed=0, explicit_fields=()), set())
-        # Two identical configurations with generated ("fresh") seeds would generate the same seeds. So the placeholder
-        # -1 stands for all generated seeds, and its second occurrence reveals the duplicate.
+        # Two identical configurations with `seeds = "fresh"` would generate the same seeds, so they are duplicates too.
+        # To detect that cheaply, each of them is treated as having the single seed -1.
         seeds = (-1,) if cell.fresh else cell.all_seeds
         for seed in seeds:
             if seed in earlier_seeds:
@@ -250,8 +249,8 @@ def _split_comma_list(text: str) -> tuple[str, ...]:
 def format_campaign_configuration_label(plan: Plan) -> str:
     """Returns a short description of a campaign configuration, such as "current on local, register, kill"."""
     parts = [f"{plan.target_name} on {plan.cluster}"]
-    # For an external store, the adapter chooses the workloads unless the user has. That happens only when the run
-    # starts, so the label omits the workloads in that case.
+    # The workloads are listed only if they are already known. If the user named none for a third-party store, its
+    # adapter chooses them when the run starts.
     if plan.system == BUILTIN or plan.workloads != Plan().workloads or "workloads" in plan.explicit_fields:
         parts.append("+".join(plan.workloads))
     parts.append("+".join(plan.faults) or "no faults")

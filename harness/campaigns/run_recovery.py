@@ -109,9 +109,10 @@ def recover_runs_missing_from_journal(
 
 
 def _find_job_of_run(cells: tuple[Cell, ...], stored: StoredRun) -> Job | None:
-    """Finds the campaign job to which a stored run belongs, by comparing their settings.
+    """Returns the campaign job that produced a stored run, or None if no job matches.
 
-    `--faults chaos` replaces some settings with random values, so such a run is matched by its command line.
+    A job matches if it has the same settings as the run, or the same command line. The command line is needed because
+    `--faults chaos` replaces some of a run's settings with random values.
     """
     seed = stored.plan.seed
     for cell_index, cell in enumerate(cells):
@@ -159,8 +160,8 @@ def _rebuild_run_log(folder: Path, plan: Plan) -> RunLog:
         faults = msgspec.json.decode(schedule_file.read_bytes(), type=tuple[Fault, ...])
     log = create_run_log(plan, faults)
     log.history = history
-    # A failure's label names the role of the node that answered, as in `stale-read/follower`. To compute that label,
-    # the analysis needs the elections and node outages, so they are restored from the run's files.
+    # A failure's label says whether the leader or a follower responded, as in `stale-read/follower`. Computing the
+    # label needs the elections and node outages, so they are restored from the run's files.
     log.elections = [(election.start_ns, election.node, election.term) for election in list_elections(run)]
     log.resignations = [(event["t"], event["node"]) for event in run.cluster_events if event.get("kind") == "resigned"]
     log.fault_steps = [

@@ -107,8 +107,8 @@ def _make_entry_for_run(run: Path, file: Path) -> _RegressionEntry:
     if stored.outcome != Outcome.VIOLATION:
         outcome = stored.outcome or "it was never checked"
         raise UsageError(f"{run.name} did not fail ({outcome}): there is nothing to keep")
-    # The test is stored as the run's seed and options if those are enough to repeat it. They are not if the run chose
-    # its faults based on what earlier runs had tried, because the same seed would now give different faults.
+    # If possible, only the run's seed and options are stored. That does not work for a run whose faults depended on
+    # what earlier runs had tried, because the same seed would now give different faults.
     if not uses_search_history(stored.plan) and (matrix := _convert_command_to_matrix(shlex.split(stored.command))):
         for key in {"systems", "workloads"} & matrix.keys():
             matrix[key] = [rebase_file_paths(value, Path(), file.parent) for value in matrix[key]]
@@ -120,7 +120,7 @@ def _make_entry_for_run(run: Path, file: Path) -> _RegressionEntry:
 
 
 def _make_entry_for_scenario(scenario_file: Path, file: Path) -> _RegressionEntry:
-    """Returns a regression test that runs a scenario often enough for its failure to be likely to recur."""
+    """Returns a regression test for a scenario file. A scenario that fails only sometimes is run several times."""
     scenario = load_replay_source(Path(), str(scenario_file)).scenario
     if scenario.recurrence[0]:
         times = runs_needed_to_reproduce(*scenario.recurrence)

@@ -34,7 +34,8 @@ class Scheduler:
         if result.is_rerun:
             return
         self._assigned_job_numbers[result.cell].add(result.number)
-        # A run that could not start reports no time. It is charged its planned length, or a budget would never end.
+        # A run that could not start reports a duration of 0, so its planned duration is counted instead. Otherwise a
+        # configuration whose runs never start would never use up its time budget.
         self._spent_seconds[result.cell] += result.record.wall_seconds or self._cells[result.cell].plan.seconds
         self._finished_job_count[result.cell] += 1
         self._violation_count[result.cell] += sum(row.outcome == Outcome.VIOLATION for row in result.rows)
@@ -87,14 +88,17 @@ class Scheduler:
         return 2, self._estimate_spent_seconds(index) / cell.weight, index
 
     def _estimate_spent_seconds(self, index: int) -> float:
-        """Returns the time of a configuration's jobs. A running job counts as the average of the finished ones."""
+        """Estimates the total run time of a configuration's jobs, including those that are still running.
+
+        A running job is assumed to take as long as the average finished job.
+        """
         finished_jobs = self._finished_job_count[index]
         if not finished_jobs:
             return 0.0
         return self._spent_seconds[index] * len(self._assigned_job_numbers[index]) / finished_jobs
 
     def sum_remaining_budget_seconds(self) -> float:
-        """Returns how much of the unfinished configurations' own budgets their finished jobs have left."""
+        """Returns the total time that is left in the time budgets of all unfinished configurations."""
         return sum(
             max(0.0, self._cells[index].budget_seconds - self._spent_seconds[index])
             for index in self.find_unfinished_cells()

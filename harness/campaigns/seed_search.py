@@ -102,9 +102,9 @@ class SeedSearchResult(msgspec.Struct):
 def combine_seed_outcomes(seeds: Sequence[tuple[Outcome, bool]]) -> Outcome:
     """Returns the overall outcome of many simulated runs, which is normally the worst one.
 
-    With random faults, a few runs are inconclusive only because too few operations or faults happened in them. These
-    are flagged with True in `seeds`. They are ignored as long as more than half of all runs passed or found a
-    violation.
+    Each item of `seeds` is a run's outcome and a flag. The flag is True if the run was inconclusive only because too
+    little happened in it, which is bound to occur with random faults. Flagged runs are ignored if more than half of all
+    runs were conclusive.
     """
     conclusive_count = sum(outcome in {Outcome.PASS, Outcome.VIOLATION} for outcome, _ in seeds)
     if 2 * conclusive_count > len(seeds):
@@ -151,7 +151,7 @@ def simulate_seed(plan: Plan, coverage: Coverage | None = None) -> RunResult:
 
 
 def _simulate_seed_catching_errors(plan: Plan, coverage: Coverage) -> RunResult:
-    """Simulates one seed. A bug in the harness becomes that seed's infrastructure outcome, and affects no other."""
+    """Simulates one seed. An exception is reported as an infrastructure error, so that other seeds can continue."""
     try:
         return simulate_seed(plan, coverage)
     except Exception as error:  # noqa: BLE001 - every error is reported together with the seed that reproduces it
@@ -230,8 +230,8 @@ def _simulate_chunks_in_parallel(
                 worker.kill()
             raise
         finally:
-            # Batches of seeds are normally added in order. After Ctrl-C or a worker's crash, one batch may never
-            # finish. The later batches that did finish are added anyway, so that their results are not lost.
+            # After Ctrl-C or a worker's crash, the batch of seeds that is next in order may never finish. Collect the
+            # results of the later batches that did finish, so that they are not lost.
             for future in pending:
                 if search.violation is None and future.done() and not (future.cancelled() or future.exception()):
                     search.add_chunk_result(*future.result())

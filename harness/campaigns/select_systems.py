@@ -1,4 +1,4 @@
-"""Implements `campaign --system`, which runs the part of a campaign that tests some of its systems."""
+"""Implements `campaign --system`, which limits a campaign to the tests of the given stores."""
 
 from __future__ import annotations
 
@@ -14,7 +14,8 @@ from splitbrain.harness.util.errors import require_known_name
 def select_systems(campaign: Campaign, names: Sequence[str]) -> Campaign:
     """Returns a campaign with only the `[[matrix]]` entries of these systems. Raises `UsageError` for an unknown name.
 
-    The result has a name of its own, so that several parts of one file can run, and be resumed, independently.
+    The system names are appended to the campaign's name. So each selection of systems has its own results folder, and
+    can be resumed on its own.
     """
     available = {_shorten_system_name(system) for matrix in campaign.matrix for system in matrix.systems}
     names = [_shorten_system_name(name) for name in names]

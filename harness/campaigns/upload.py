@@ -21,7 +21,7 @@ LIBRARY_BY_SCHEME = {**OBJECT_STORE_LIBRARIES, "sftp": "paramiko"}
 
 
 class UploadDestination:
-    """A folder or key prefix that receives results. Its methods pass on the exceptions of the scheme's library."""
+    """A folder or key prefix to which results are uploaded. Errors of fsspec and its backends are not caught."""
 
     def __init__(self, address: str, log_message: LogMessage) -> None:
         scheme = _parse_url_scheme(address)
@@ -36,7 +36,8 @@ class UploadDestination:
 
     def upload_file(self, source: Path, name: str) -> None:
         path = self._build_remote_path(name)
-        # Object stores need no directories, and their `makedirs` creates the bucket if its name is mistyped.
+        # `makedirs` is skipped for object stores such as S3. They need no directories, and the call would create a new
+        # bucket if the user had mistyped the bucket's name.
         if self._has_directories:
             self._filesystem.makedirs(path.rpartition("/")[0] or "/", exist_ok=True)
         self._filesystem.put_file(str(source), path)

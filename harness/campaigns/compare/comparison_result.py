@@ -1,6 +1,6 @@
 """Defines the result of a comparison of two builds, computes its statistics, and renders it as a table or a page.
 
-With a probability of 95 %, all confidence intervals of a comparison contain the true ratios at the same time.
+The 95 % confidence level applies to all metrics together: the chance that any interval is wrong is at most 5 %.
 """
 
 from __future__ import annotations
@@ -25,11 +25,12 @@ METRIC_KEYS = [metric.key for metric in METRICS]
 # A comparison keeps adding runs until its measurement of this metric, the median latency, is precise enough.
 PRIMARY_METRIC = "p50"
 MIN_PAIRS = 8  # With fewer pairs of runs than this, the measurements may agree by chance.
-# Timings on real clusters always vary by about 2.5 % between runs.
-# A smaller measured standard deviation (of the timings' logarithms) is luck, and is raised to this value.
+# Timings on real clusters vary by about 2.5 % between runs. If a few runs agree more closely than that, it is only
+# luck. So the statistics assume at least this relative standard deviation.
 MIN_REAL_CLUSTER_SPREAD = 0.025
-# One build may have more runs with a violation, or more unavailable runs (see below), than the other by mere chance.
-# Such a difference counts as real only if Fisher's exact test gives a p-value below this level.
+# One build may fail more runs than the other by chance alone. So a difference in the number of failed runs counts only
+# if Fisher's exact test gives a p-value below this level. This applies to runs with a violation, and to runs in which
+# the store hardly responded.
 SIGNIFICANCE_LEVEL = 0.01
 # A run counts as unavailable if less than this fraction of its operations got a response.
 # The timings of such a run are meaningless, and are ignored.
@@ -67,8 +68,8 @@ class Comparison(msgspec.Struct, frozen=True):
     runs: list[RunResult]
     folder: str
     wall_seconds: float
-    # The rate at which clients send operations during the faults, per second. If it is 0, each build's throughput is
-    # measured before the faults, and its clients then send at a quarter of that rate.
+    # The operations per second that clients send during the faults. 0 means that the rate is chosen automatically, as a
+    # quarter of the throughput that each build reached before the faults.
     rate: float = 0.0
 
 
@@ -98,8 +99,8 @@ class PairedRuns(msgspec.Struct, frozen=True):
     a: str
     b: str
     runs: Sequence[tuple[str, RunMetrics]]  # Each run is tagged with its side, "a" or "b".
-    # An optional function that returns those failures of a run that the user has not marked as known. If it is set, any
-    # such failure of build B fails the comparison, even if build A has the same failure.
+    # An optional function that returns a run's new failures, meaning those that the user has not marked as known. If it
+    # is set, any new failure of the tested build fails the comparison, even if the baseline build has it too.
     find_new_signatures: NewSignatureFinder | None = None
 
     def select_runs_of_side(self, side: str) -> list[RunMetrics]:
@@ -140,17 +141,15 @@ def _was_mostly_unavailable(run: RunMetrics) -> bool:
 def estimate_metric_ratios_between_builds(pairs: PairedRuns) -> dict[str, Ratio]:
     """Estimates the ratio of build B to build A for each metric, with a confidence interval.
 
-    Every interval has a small chance of missing the true ratio, and these chances add up. To keep their sum below
-    `ALPHA`, each interval gets only a share of it. Median latency gets a third of `ALPHA`, which gives it the narrowest
-    interval, and the other metrics share one half.
-
-    The last sixth is a safety margin. It is needed because a comparison stops sooner if its runs happen to agree, which
-    makes the intervals slightly too narrow.
+    The intervals are wide enough that the chance of any one of them being wrong is at most `ALPHA`.
     """
     usable_pairs = [pair for pair in pairs.complete_pairs if not any(map(_was_mostly_unavailable, pair))]
     is_real_cluster = any(run.record.cluster != "sim" for _, run in pairs.runs)
     ratios = {}
     for key in METRIC_KEYS:
+        # The allowed error probability, `ALPHA`, is divided among the metrics. Median latency matters most and gets a
+        # third, and the other metrics share one half. The last sixth is a safety margin, because a comparison that
+        # stops early has slightly too narrow intervals.
         alpha = ALPHA / 3 if key == PRIMARY_METRIC else ALPHA / 2 / (len(METRIC_KEYS) - 1)
         is_timing = key not in {"availability", "written"}
         min_spread = MIN_REAL_CLUSTER_SPREAD if is_real_cluster and is_timing else 0.0
@@ -161,11 +160,11 @@ def estimate_metric_ratios_between_builds(pairs: PairedRuns) -> dict[str, Ratio]
 
 
 def is_comparison_decided(pairs: PairedRuns, limits: Mapping[str, float], target_difference: float) -> bool:
-    """Returns whether a comparison of two builds is precise enough that it needs no more runs.
+    """Returns whether a comparison of two builds has enough runs.
 
-    That is the case if a latency difference of `target_difference` would have been detected, and if every metric that
-    the user has limited is clearly within or clearly beyond its limit. It does not matter whether a difference was
-    found.
+    Two conditions must hold. The runs must be precise enough to detect a latency difference of `target_difference`,
+    whether or not there is one. And for each limit that the user has set, it must be clear whether the limit is
+    exceeded.
     """
     if len(pairs.complete_pairs) < MIN_PAIRS:
         return False
@@ -192,8 +191,8 @@ def check_performance_limits(
         if not any(value > 0 for value in values_a | values_b):
             continue
         if {0} in (values_a, values_b):
-            # One build measured zero in every run, so there is no ratio to compare with the limit. Instead, B is within
-            # the limit if it is the better of the two builds, and exceeds the limit otherwise.
+            # One build measured zero in every run, so the ratio between the builds is meaningless. The user's limit
+            # then counts as exceeded only if the tested build (B) is the worse of the two.
             is_b_better = (values_a == {0}) == metric.more_is_better
             statuses[metric.name] = LimitStatus.KEPT if is_b_better else LimitStatus.EXCEEDED
         else:
@@ -218,7 +217,10 @@ def _check_ratio_against_limit(metric: ComparisonMetric, ratio: Ratio, limit: fl
 
 
 def format_comparison_table(comparison: Comparison, *, brief: bool = False) -> list[tuple[str, str, str, str, str]]:
-    """Returns the table's cells, starting with the headings. With `brief`, only the ratios show their intervals."""
+    """Returns a table that compares the metrics of two builds, as rows of strings. The first row has the headings.
+
+    With `brief`, confidence intervals are shown only in the column "B / A".
+    """
     table = [("", f"A: {comparison.a}", f"B: {comparison.b}", "B / A", "visible from")]
     for row in comparison.rows:
         name = f"{row.name} ({row.unit})" if row.unit else row.name
@@ -231,7 +233,8 @@ def format_comparison_table(comparison: Comparison, *, brief: bool = False) -> l
 def format_min_detectable_difference(ratio: Ratio | None) -> str:
     if ratio is None or ratio.min_detectable is None:
         return ""
-    # After only two or three pairs of runs, only a huge difference could be detected. Its exact size helps nobody.
+    # With only two or three pairs of runs, the smallest detectable difference is huge. The exact number would not be
+    # useful, so it is not printed.
     if ratio.min_detectable >= MAX_PRINTED_DETECTABLE_RATIO:
         return "over tenfold"
     return format_fraction_as_percent(ratio.min_detectable - 1)

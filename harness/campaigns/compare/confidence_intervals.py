@@ -24,12 +24,12 @@ class Ratio(Estimate, frozen=True):
     """The value of build B divided by the value of build A, with a confidence interval."""
 
     pairs: int = 0  # The estimate is based on this many pairs of runs.
-    # The smallest ratio between the builds that this many runs can detect, with a probability of `POWER`.
+    # The smallest true ratio between the builds that these runs are likely to detect (with probability `POWER`).
     min_detectable: float | None = msgspec.field(default=None, name="visible")
 
     @property
     def differs(self) -> bool:
-        """Returns whether the difference is significant, which means that the interval excludes 1."""
+        """Returns whether the builds differ significantly: the confidence interval of their ratio excludes 1."""
         return self.low is not None and self.high is not None and not self.low <= 1 <= self.high
 
 
@@ -47,11 +47,10 @@ def estimate_paired_ratio(
 ) -> Ratio:
     """Estimates the ratio of build B's metric to build A's, with a confidence interval.
 
-    Each pair of runs gives one ratio. Pairs with a missing value are skipped. The interval is Student's t-interval for
-    the logarithms of these ratios. A bootstrap interval would be far too narrow with so few pairs.
+    Each pair of runs gives one ratio, unless a value is missing. The interval is Student's t-interval for the
+    logarithms of these ratios. A bootstrap interval would be far too narrow with so few pairs.
 
-    A few pairs can agree closely by luck, so the standard deviation is raised to at least `min_spread`. The minimum
-    detectable ratio is an approximation that treats the standard deviation as known.
+    A few pairs can agree closely by luck, so the standard deviation is assumed to be at least `min_spread`.
     """
     pairs = [(a, b) for a, b in zip(values_a, values_b, strict=True) if a > 0 and b > 0 and math.isfinite(a + b)]
     logarithms = _logs_of_positive_values([b / a for a, b in pairs])
@@ -61,8 +60,9 @@ def estimate_paired_ratio(
         return Ratio(estimate.value, pairs=count)
     # `stdtrit` is the quantile function of Student's t-distribution.
     standard_errors_needed = special.stdtrit(count - 1, 1 - alpha / 2) + special.stdtrit(count - 1, POWER)
-    # The standard deviation of a small sample is usually below the true one, which would overstate how small a
-    # difference the runs can detect. The chi-squared factor scales it up, so that it is as likely too high as too low.
+    # A small sample usually underestimates the standard deviation, which would make the runs seem more precise than
+    # they are. The chi-squared factor corrects this bias. The result below is still approximate, because it treats the
+    # corrected value as exact.
     spread = max(min_spread, float(np.std(logarithms)) * math.sqrt(count / special.chdtri(count - 1, 0.5)))
     min_detectable = math.exp(min(standard_errors_needed * spread / math.sqrt(count), MAX_LOG_FACTOR))
     return Ratio(estimate.value, estimate.low, estimate.high, count, min_detectable)

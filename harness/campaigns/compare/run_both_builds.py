@@ -1,11 +1,10 @@
 """Runs two builds at the same time, with the same seeds and faults, in order to compare them.
 
-Before the faults start, the two builds receive load alternately, so that noise from the machine affects both alike (see
-`workloads/alternating_load.py`).
+Before the faults start, the two builds take turns to receive load, so that noise from the machine affects both alike
+(see `workloads/alternating_load.py`).
 
-Freshly started clusters also differ for reasons that have nothing to do with the build, such as which node leads and
-where its files are. So pairs of runs are repeated until they could detect a difference of the requested size.
-`verdict.py` decides the outcome.
+One pair of runs is not enough, because two clusters also differ by chance, for example in which node leads. So the runs
+are repeated until the measurements are as precise as the user requested. `verdict.py` decides the outcome.
 """
 
 from __future__ import annotations
@@ -62,8 +61,8 @@ MIN_OPERATIONS_PER_TURN = 4
 class ComparisonSpec(msgspec.Struct, frozen=True):
     """The settings of a comparison of build B with build A."""
 
-    # The settings of each run. Two of them are chosen automatically if they are 0. `plan.rate` becomes a quarter of the
-    # throughput that the build reaches before the faults start, and `plan.seconds` a duration that suits the store.
+    # The settings of each run. If `plan.rate` is 0, the rate is a quarter of the build's measured throughput. If
+    # `plan.seconds` is 0, a duration is chosen that suits the store.
     plan: Plan
     a: str
     b: str
@@ -162,11 +161,11 @@ def prepare_comparison_plan(spec: ComparisonSpec, progress: ProgressReporter) ->
 
 
 def should_alternate_load_between_builds(plan: Plan) -> bool:
-    """Returns whether the two builds should take turns to receive load, at the start of their simultaneous runs.
+    """Returns whether two builds that run side by side should take turns to receive load before the faults start.
 
-    With short turns, other activity on the machine slows both builds alike. The simulator does not need this, because
-    the machine cannot affect simulated time. With `--faults chaos` it is impossible, because turns need a fault-free
-    period.
+    Taking turns makes other activity on the machine slow both builds alike. Simulated runs do not need turns, because
+    the machine cannot affect simulated time. Runs with `--faults chaos` cannot have turns, because they have no period
+    without faults.
     """
     return plan.cluster != "sim" and CHAOS not in plan.faults
 
@@ -193,8 +192,8 @@ def _run_both_builds(plan: Plan, spec: ComparisonSpec, runner: PlanRunner) -> li
     pool = LocalProcessPool(job_runner=partial(run_job, runner=runner))
     for index, (side, build) in enumerate(zip(COMPARISON_SIDES, (spec.a, spec.b), strict=True)):
         side_plan = _make_plan_for_side(replace(plan, build=build), side)
-        # Normally, a job simulates a failing seed several more times, which helps campaigns to group similar failures.
-        # A comparison does not group failures, so `is_rerun=True` is set to skip that work.
+        # `is_rerun=True` is set only for its side effect: it stops the job from simulating a failing seed several more
+        # times. Campaigns use those extra simulations to group similar failures, but a comparison does not need them.
         pool.submit_job(Job(index, 0, side_plan, (plan.seed,), is_rerun=True))
     records: dict[int, RunResult] = {}
     while pool.count_active_jobs():

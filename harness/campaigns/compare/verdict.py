@@ -39,10 +39,10 @@ MAX_DIFFERENCES_IN_MESSAGE = 3
 def analyze_comparison(
     pairs: PairedRuns, folder: Path, limits: Mapping[str, float], rate: float = 0.0, target_difference: float = math.inf
 ) -> Comparison:
-    """Returns the outcome, the message and the table for pairs of runs.
+    """Compares the runs of a tested build (B) with those of a baseline (A), and returns the verdict with its figures.
 
-    `limits` maps a metric's key to the fraction by which B may be worse, such as 0.2 for 20 %. `target_difference` is
-    the relative difference that the comparison was supposed to detect.
+    `limits` says how much worse each metric of B may be, such as 0.2 for 20 %. `target_difference` is the relative
+    difference that the comparison was supposed to detect.
     """
     records = [run.record for _, run in pairs.runs]
     a, b = pairs.split_by_build()
@@ -205,14 +205,17 @@ def _describe_limit_statuses(statuses: Mapping[str, LimitStatus], limits: Mappin
     if undecided := [name for name, status in statuses.items() if status == LimitStatus.UNDECIDED]:
         yield f"more seeds are needed to decide the limit of {join_with_and(undecided)}"
     unmeasured = [metric.key for metric in METRICS if metric.key in limits and metric.name not in statuses]
-    # A limit cannot be checked if no run has measured its metric, so the user is told. This is skipped if the user gave
-    # one limit for all metrics and some were measured, because the user did not ask for the missing ones by name.
+    # Tell the user about limits that could not be checked, because no run measured their metric. A single limit for all
+    # metrics is an exception: it is enough if some of the metrics were measured.
     if unmeasured and (not statuses or len(limits) < len(METRICS)):
         yield f"no run has a figure for the limit of {join_with_and(unmeasured)}"
 
 
 def _describe_detectable_difference(pairs: PairedRuns, ratio: Ratio, target_difference: float) -> Iterator[str]:
-    """Describes which latency differences the runs could have missed, and how many runs would be enough."""
+    """Yields notes on how precise a comparison is, such as the smallest latency difference that it could detect.
+
+    If that is larger than `target_difference`, a note also says how many runs would be needed to reach the target.
+    """
     if ratio.value and ratio.pairs < MIN_PAIRS and not ratio.differs:
         yield (
             f"the median latency was {ratio.value:.3g} times that of A, but a verdict needs {MIN_PAIRS} pairs of runs"

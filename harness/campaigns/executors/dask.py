@@ -1,8 +1,8 @@
 """Runs a campaign's jobs on other machines, using workers of dask.distributed.
 
-The source tree is sent along with the jobs, and identified by its digest. If a worker dies, Dask gives its job to
-another worker, and the job counts only once its result arrives here. Workers declare the types of cluster that they can
-run as Dask resources.
+Splitbrain's source code is sent to the workers along with the jobs. If a worker dies, Dask gives its job to another
+worker, so no job is lost or counted twice. Each worker uses Dask's "resources" feature to say which types of cluster it
+supports.
 """
 
 from __future__ import annotations
@@ -146,9 +146,9 @@ class DaskPool(WorkerPool):
         return result
 
     def _add_run_to_search_memory(self, plan: Plan, run_folder: Path) -> None:
-        """Records on this machine which faults a remote run has tried, so that later runs prefer other faults.
+        """Adds the faults that a remote run has tried to the local record, so that later runs prefer other faults.
 
-        A failure to record them only prints a message, and does not affect the run's result.
+        If this fails, a message is printed, and the run's result is not affected.
         """
         try:
             search_history_file.add_remote_run_to_search_history(plan, run_folder)

@@ -1,7 +1,9 @@
 """Defines the interface of worker pools, and a pool that forks one local process per job.
 
-A simulated run uses one core. The CPU use of a real cluster is not known in advance, so the first run on each type of
-cluster gets the whole machine and is measured. Every worker process dies together with its parent.
+To decide how many jobs can run in parallel, the pool needs to know their CPU use. A simulated run uses one core. For
+each type of real cluster, the pool runs the first job alone and measures its CPU use.
+
+Worker processes are killed if their parent dies.
 """
 
 from __future__ import annotations
@@ -79,16 +81,16 @@ class _JobProcess(msgspec.Struct):
     reserved_cores: float
     started_at: float
     timeout_seconds: float
-    # The CPU time that the whole machine had used when the job started. If no other job runs, the increase of that time
-    # shows how much CPU this job needs. For a job that shares the machine, this is None.
+    # The machine's total CPU time at the start of the job, which is used to measure how much CPU the job needs. It is
+    # None if other jobs run at the same time, because they would distort the measurement.
     machine_cpu_seconds_at_start: float | None
     interrupted: bool = False
 
 
 class LocalProcessPool(WorkerPool):
-    """Runs each job in a forked process, with as many at the same time as the machine's cores allow.
+    """Runs each job in a forked process. As many jobs run in parallel as the machine has CPU capacity for.
 
-    If `max_jobs` is set, that many jobs run at the same time instead, whatever they need.
+    If `max_jobs` is set, it decides the number of parallel jobs instead.
     """
 
     def __init__(
@@ -231,8 +233,8 @@ def _run_job_in_child(job: Job, job_runner: JobRunner, result_pipe: connection.C
     except ResultsWriteError as error:
         result_pipe.send(error)
     except KeyboardInterrupt:
-        # If a whole group of processes was signalled, the parent forwards the signal a second time. That second signal
-        # must not interrupt the sending of the result.
+        # SIGINT or SIGTERM may arrive twice: once directly, and once forwarded by the parent. Further signals are
+        # ignored, so that they cannot interrupt this process while it sends its result to the parent.
         for signal_number in (signal.SIGINT, signal.SIGTERM):
             signal.signal(signal_number, signal.SIG_IGN)
         result_pipe.send(_wrap_in_job_result(job, make_interrupted_result(job.plan)))

@@ -1,8 +1,8 @@
 """Renders a campaign as JUnit XML, which most CI servers can display.
 
-A test case must keep its name from one campaign to the next, or the server treats it as a new test. So if a
-configuration's seeds change each time, or run in batches, the whole configuration is one test case. Otherwise each run
-is a test case.
+Normally each run is one test case. But CI servers track a test by its name, so names must not contain seeds that change
+in every campaign. A configuration with such seeds is therefore a single test case. So is a configuration whose seeds
+are simulated in batches.
 """
 
 from __future__ import annotations
@@ -113,7 +113,10 @@ def _make_test_case(report: CampaignReport, cell: Cell, variant: str, seconds: f
 
 
 def _add_outcome_element(case: ET.Element, outcome: Outcome, lines: Sequence[str], *, is_known: bool) -> None:
-    """Marks a test case as skipped, failed or erroneous, unless it passed. The first line becomes the message."""
+    """Adds a JUnit `skipped`, `failure` or `error` element to a test case that did not pass.
+
+    `lines[0]` becomes the element's `message` attribute.
+    """
     if is_known:
         ET.SubElement(case, "skipped", message=_sanitize_for_xml(lines[0]))
     elif outcome != Outcome.PASS:
