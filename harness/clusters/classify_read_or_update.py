@@ -6,7 +6,8 @@ from splitbrain.harness.adapters.client_threads import READ_OPERATIONS
 from splitbrain.harness.cluster import OperationAttempt, OperationRequest
 from splitbrain.workloads.generator import is_read
 
-# A store may respond to these operations without storing anything, and their results do not show whether it did.
+# For these operations, a successful response does not prove that the store has written anything. For example, the key
+# of a `delete` may not have existed.
 OPERATIONS_WITHOUT_CERTAIN_CHANGE = frozenset({"delete", "echo", "generate", "poll"})
 # These operations have changed nothing if they return None or False.
 CONDITIONAL_UPDATES = frozenset({"dequeue", "pop", "receive", "insert", "remove"})
@@ -26,9 +27,10 @@ def is_update(request: OperationRequest) -> bool:
 
 
 def has_changed_data(request: OperationRequest, attempt: OperationAttempt) -> bool:
-    """Returns whether the response shows that the store had to write something.
+    """Returns whether the response proves that the store has written something.
 
-    An update that changes nothing, such as a dequeue from an empty queue, can succeed at a leader without a majority.
+    A successful update is not always proof. For example, a dequeue from an empty queue writes nothing, so it can
+    succeed even on a leader that has lost its majority.
     """
     if not attempt.succeeded or not is_update(request) or request.f in OPERATIONS_WITHOUT_CERTAIN_CHANGE:
         return False

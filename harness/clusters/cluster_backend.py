@@ -54,9 +54,9 @@ class ClusterBackend:
         return data_folder
 
     def address_of_host(self, last_octet: int) -> str:
-        """Returns the IP address of the node or client process whose address ends in `last_octet`.
+        """Returns the address of a node or a client process, given the last number of its IP address.
 
-        Nodes that the user runs on other hosts each have a port of their own, so for them the result is HOST:PORT.
+        The result is an IP address. For a node of an external cluster, it is HOST:PORT instead.
         """
         raise NotImplementedError
 

@@ -99,7 +99,10 @@ class ComposeBackend(DockerBackend):
         return self._complete_program(self._deployment.find_node(program.name), program)
 
     def _complete_program(self, instance: Instance, program: NodeProgram) -> NodeProgram:
-        """Adds the service's command, variables and image to what the adapter has supplied."""
+        """Returns the node's program with the image, environment and command of its Compose service filled in.
+
+        A command or a variable that the adapter has set takes precedence.
+        """
         command = program.command or self._translator.build_command(instance)
         if not command:
             raise ClusterError(f"the service {instance.service} has no command, and neither has its image")
@@ -155,7 +158,7 @@ class ComposeBackend(DockerBackend):
         return self._containers_by_instance[self._deployment.find_node(node)].health_problem is None
 
     def _take_over_files(self, temporary_folder: Path) -> None:
-        """Makes the user the owner of all that the containers have written, so that the user can read and remove it."""
+        """Makes the current user the owner of the containers' files, so that the user can read and delete them."""
         folders = [temporary_folder, *self.folder.glob("nodes/*/data")]
         try:
             take_ownership(self.engine, self._ensure_tools_image(), self.run_id, folders)

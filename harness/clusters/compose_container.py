@@ -1,4 +1,4 @@
-"""Runs one container of a Compose project: fills its volumes before it is created, and checks its health at starts."""
+"""Runs one container of a Compose project. Prepares its mounts, and runs its health check after each start."""
 
 from __future__ import annotations
 
@@ -25,7 +25,11 @@ class ComposeContainer(ContainerNodeRuntime):
         *,
         may_be_one_shot: bool = False,
     ) -> None:
-        """`may_be_one_shot` marks a node that the user may have forgotten to declare as a one-shot service."""
+        """Prepares the container.
+
+        With `may_be_one_shot`, a successful exit is reported as a mistake in the adapter, and not as a crash. The
+        service is then probably a set-up job that the user has wrongly declared as a node.
+        """
         super().__init__(engine, spec, on_error, on_pid_change)
         self.health_check = health_check
         self._prepare_mounts = prepare_mounts
@@ -35,7 +39,7 @@ class ComposeContainer(ContainerNodeRuntime):
 
     @property
     def health_problem(self) -> str | None:
-        """Says why the health check has not passed since the last start. It is None if it has, or if there is none."""
+        """Returns why the container is not healthy yet. Returns None if it is healthy or has no health check."""
         monitor = self._health_monitor
         if self.health_check is None or (monitor and monitor.has_passed):
             return None
@@ -51,7 +55,11 @@ class ComposeContainer(ContainerNodeRuntime):
         super().send_signal(number)
 
     def exit_status(self) -> int | None:
-        """Hides the exit of a service that has simply finished its work, so that the store is not blamed for it."""
+        """Returns the container's exit status, or None if it is still running.
+
+        Also returns None if the service seems to be a set-up job that has finished successfully. The store must not be
+        blamed for such an exit.
+        """
         return None if self._has_completed() else super().exit_status()
 
     def _has_completed(self) -> bool:

@@ -1,7 +1,7 @@
 """Starts the containers of a Compose project for the first time, in the order that `depends_on` gives.
 
-A container that exits meanwhile is started again if it has a restart policy, because many services exit until their
-database is up. Such exits happen before the test, so they do not count against the store.
+Many services exit if their database is not up yet. So a container that exits during this start-up is started again,
+provided that it has a restart policy. Such exits happen before the test, and do not count against the store.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ EXCUSE = "the start of the cluster"
 POLL_INTERVAL_SECONDS = 0.02
 RESTART_DELAY_SECONDS = 0.5
 ONE_SHOT_TIMEOUT_SECONDS = 180.0
-# The images of PostgreSQL and MySQL first run a temporary server on a Unix socket, which passes their usual health
-# checks. Docker seldom sees that server, because it checks only every few seconds. So a healthy node also gets this
-# time to open its port. After that, it may be waiting for one of the services that depend on it.
+# After a node has passed its health check, the services that depend on it wait up to this long for its port to open.
+# The health check alone is not enough: the PostgreSQL and MySQL images pass it while they still run a temporary server
+# on a Unix socket. The wait is limited, because the node may itself be waiting for one of those services.
 PORT_WAIT_SECONDS = ROLE_START_TIMEOUT_SECONDS / 2
 
 
@@ -39,7 +39,7 @@ class ComposeStartup:
         describe_slow_start: Callable[[str, float], str],
         time_scale: float,
     ) -> None:
-        """`nodes` tracks the state of each container, including the one-shot containers."""
+        """`nodes` has an entry for every container, including the set-up jobs that run once and exit."""
         self._deployment = deployment
         self._containers = containers
         self._nodes = nodes
@@ -48,11 +48,12 @@ class ComposeStartup:
         self._finished: set[Instance] = set()
         self._restart_times: dict[Instance, float] = {}
         self._healthy_times: dict[Instance, float] = {}
-        # Timeouts count from this time, because a node may become healthy only after a later service has run.
+        # The last time that any container was started or became ready. Timeouts count from this time, because an early
+        # node may be unable to become healthy until a later service has run.
         self._last_progress_at = time.monotonic()
 
     def run(self) -> None:
-        """Raises `ClusterError` if a container fails or takes too long."""
+        """Starts all containers and waits until they are ready. Raises `ClusterError` on a failure or a timeout."""
         for node in self._nodes.values():
             node.allow_exit(EXCUSE)
         while pending := [instance for instance in self._nodes if not self._is_finished(instance)]:
@@ -118,10 +119,12 @@ class ComposeStartup:
 
     def _check_timeouts(self, started: list[Instance]) -> None:
         running = [instance for instance in started if self._containers[instance].exit_status() is None]
-        # While a one-shot service runs, nodes may be waiting for its work.
+        # While a set-up job such as a migration is running, only that job can time out. The nodes may simply be waiting
+        # for it.
         suspects = [instance for instance in running if not instance.is_node] or running
         for instance in suspects:
-            # A container that is restarted again and again gets a better explanation at its next exit.
+            # A container that keeps restarting gets twice the time here. `_handle_exit` can then report its repeated
+            # exits first, which is more helpful than a plain timeout.
             if self._is_overdue(instance, factor=2 if self._nodes[instance].start_count > 1 else 1):
                 raise self._build_error(instance, self._describe_timeout(instance))
 

@@ -64,11 +64,13 @@ class ContainerSpec(msgspec.Struct, frozen=True):
     image: Image
     network: DockerNetwork
     program: NodeProgram
-    # If the node's fsync calls are intercepted, this host folder has the socket of its disk daemon.
+    # The host folder with the socket of the daemon that intercepts the node's fsync calls, or None without
+    # interception.
     disk_socket_folder: Path | None = None
-    # A service of a Compose file has options of its own.
+    # The Docker options from the node's Compose service. If this is None, default options are used.
     options: ContainerOptions | None = None
-    # A one-shot service is no node. It needs no launcher, since no fault affects it.
+    # False for a Compose service that only runs once, such as a migration. Faults never affect such a container, so its
+    # program is started directly instead of through `container_launcher.py`.
     is_node: bool = True
 
 
@@ -107,9 +109,10 @@ class ContainerNodeRuntime:
         return self._process is not None
 
     def set_program(self, program: NodeProgram) -> None:
-        """Sets the program for the node's next start. A changed program needs a new container, so removes the old one.
+        """Sets the program for the node's next start.
 
-        The node's data is kept.
+        If the program has changed, the old container is removed, so that the next start creates a new one. The node's
+        data is kept.
         """
         if program == self.spec.program:
             return
@@ -152,7 +155,10 @@ class ContainerNodeRuntime:
         self._process = None
 
     def _copy_output_to_files(self, container_id: str, output_fd: int, drained: threading.Event) -> None:
-        """Copies the container's output until it exits. If nothing read the stream, the node would block eventually."""
+        """Copies the container's stdout and stderr to files, until the container exits.
+
+        The output must be read continuously, or the node would eventually block when it writes.
+        """
         program = self.spec.program
         try:
             with (
@@ -217,9 +223,9 @@ class ContainerNodeRuntime:
             elif self.is_stopped():
                 api.unpause(container_id)
         except APIError as error:
-            # Signaling a container that has just exited gives an error, which is harmless and is ignored here. Docker
-            # and Podman report it differently, so it takes two tests to recognize. After a kill, the two agree on the
-            # HTTP status, 409. After a pause, they agree only on the words "is not running".
+            # The error is ignored if it only means that the container has just exited. For a kill, both Docker and
+            # Podman report that with HTTP status 409. For a pause, their statuses differ, so the error message is
+            # checked.
             is_kill_conflict = uses_kill and error.status_code == HTTPStatus.CONFLICT
             if not is_kill_conflict and "is not running" not in str(error):
                 raise
@@ -273,7 +279,7 @@ def _create_node_container(engine: Engine, spec: ContainerSpec) -> str:
         network_mode=spec.network.name,
         # The harness saves the container's output itself, so Docker does not need to keep a copy.
         log_config={"type": "none"},
-        # If Docker used `userns-remap`, the container's user would not be the owner of the data folder.
+        # This turns off Docker's `userns-remap`, under which the container's user would not own the data folder.
         userns_mode="host",
         **host_options,
     )
@@ -293,7 +299,7 @@ def _create_node_container(engine: Engine, spec: ContainerSpec) -> str:
 
 
 def _choose_default_options(spec: ContainerSpec) -> ContainerOptions:
-    """Returns the options for a node that an adapter's `command` starts. Only its data folder keeps files."""
+    """Returns the Docker options for a node that has no Compose service. The root file system is read-only."""
     data_folder = _format_data_folder(spec.program)
     # Host folders are mounted under their own paths, so a command line means the same inside and outside the container.
     binds = {folder: {"bind": folder, "mode": "ro"} for folder in spec.image.folders}
@@ -311,7 +317,7 @@ def _choose_default_options(spec: ContainerSpec) -> ContainerOptions:
         "cap_drop": ["ALL"],
         "cap_add": ROOT_CAPABILITIES if os.getuid() == 0 else [],
         "read_only": True,
-        # SELinux would deny the container access to the mounted folders of the host.
+        # SELinux is turned off for the container, because it would deny access to the mounted folders of the host.
         "security_opt": ["label=disable"] if spec.image.folders else [],
     }
     return ContainerOptions(container_options, host_options)

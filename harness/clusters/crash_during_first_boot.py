@@ -1,14 +1,11 @@
 """Kills a node in the middle of its very first start, to test whether the node can start again afterwards.
 
-The node is killed at a crash point, which is a file system call such as a certain fsync or rename.
+The node is killed at a chosen file system call, such as an fsync or a rename. This happens before the main loop, which
+injects all other faults. So this module kills the node itself, and then adds the crash to the run's list of faults for
+reports and replays.
 
-The main loop injects all other faults, but it runs only once the cluster has formed, which is too late for this one. So
-this module performs the crash itself. Afterwards it adds the crash to the run's list of faults, marked `first-start`,
-so that the report shows it and a replay repeats it.
-
-If the node cannot start after the crash, the store is blamed. That is justified only if the node does start without a
-crash. So a series of runs begins with one run in which the first start is undisturbed. That run also reveals the crash
-points.
+The first run of a series does not kill the node. It only shows that the node can start at all, and records the file
+system calls at which later runs can kill it.
 """
 
 from __future__ import annotations
@@ -62,18 +59,21 @@ MAX_SHEBANG_BYTES = 256
 
 
 class FirstStart:
-    """Represents an undisturbed first start of the nodes: all its methods do nothing.
+    """The hooks that the cluster calls during the first start of its nodes. In this base class, they do nothing.
 
     The subclass `FirstStartCrash` overrides them to crash a node. The cluster calls `inspect_program` and
     `arm_crash_trap` before it starts its nodes, and `crash_and_restart_node` while the nodes are starting.
     """
 
     def __init__(self) -> None:
-        # `crash_coverage` records at which file system calls nodes were crashed. The run's other crash faults share it.
+        # Records the file system calls at which nodes were crashed. Crash faults later in the run use the same object.
         self.crash_coverage = CrashCoverage()
 
     def inspect_program(self, program: NodeProgram) -> None:
-        """Receives a node's command line before the node starts, so that a subclass can call off its crash."""
+        """Is called with a node's command line before the node starts.
+
+        The subclass that crashes nodes uses this to skip nodes that are started by a shell script.
+        """
 
     def arm_crash_trap(self, disks: Disks | None) -> None:
         """Tells the interceptor of file system calls to stop the node when it makes the chosen call."""
@@ -85,9 +85,9 @@ class FirstStart:
         """Adds the crash that has happened to the run's fault schedule, so that a replay repeats it."""
 
     def record_failed_opening(self, log: RunLog) -> None:
-        """Adds the crash to the run log if the run has failed during start-up.
+        """If a node was crashed during its first start and the cluster never came up, logs that crash.
 
-        Normally the main loop logs the crash, but such a run never gets that far.
+        Normally the run's main loop logs the crash, but in this case the main loop never starts.
         """
 
 
@@ -109,10 +109,10 @@ class FirstStartCrash(FirstStart):
         self._failed_start: NodeExit | None = None
 
     def inspect_program(self, program: NodeProgram) -> None:
-        """Cancels the crash if the node is started by a shell script, unless the fault schedule asks for the crash.
+        """Decides not to kill the node during its first start if a shell script starts the node.
 
-        Such a script usually comes from the adapter's author, and is not part of the store. If a crash left the script
-        unable to run again, the store would be blamed wrongly.
+        Such a script usually belongs to the adapter, and not to the store. If a kill left the script unable to run
+        again, the store would be blamed wrongly. A kill that the fault schedule explicitly requests still happens.
         """
         if program.name == self._node and not self._is_scheduled:
             self._is_skipped = is_shell_command(program.command, program.environment)
@@ -173,8 +173,8 @@ class FirstStartCrash(FirstStart):
     def _restart_after_crash(self, node: ClusterNode, context: FaultContext) -> None:
         node.allow_exit(self._fault.id, excuse_log=False)
         for _ in range(MAX_START_ATTEMPTS):
-            # The node must not be stopped again, so this trap names no call to stop at. It is set because a trap also
-            # records the node's file system calls, and those show when the start-up is over.
+            # This breakpoint (trap) matches no system call, so it never stops the node. It is set only to record the
+            # node's file system calls, which show when the start-up is over.
             context.disks.arm_trap(
                 self._node, build_syscall_trap_for_crash(CrashChoice(NodePhase.FIRST_START, {}), CRASH_KIND)
             )
@@ -208,9 +208,8 @@ class FirstStartCrash(FirstStart):
 def plan_crash_during_first_boot(log: RunLog, earlier_runs: CoverageRecord | None) -> FirstStart:
     """Decides whether, and at which file system call, a node is killed during its very first start.
 
-    If the run's fault schedule contains such a crash, that one is used. Otherwise a crash may be chosen here, with the
-    help of `earlier_runs`: the record of the calls at which earlier runs have crashed nodes. If that is None, no crash
-    is chosen. Raises `ClusterError`.
+    A crash that the run's fault schedule requests comes first. Otherwise, the choice is based on `earlier_runs`, which
+    records where earlier runs have crashed nodes. Without `earlier_runs`, no node is killed. Raises `ClusterError`.
     """
     for fault in log.schedule:
         if fault.family == CRASH.name and fault.parameters.get("phase") == NodePhase.FIRST_START:
@@ -252,8 +251,8 @@ def is_shell_command(command: Sequence[str], environment: Mapping[str, str]) -> 
         with Path(shutil.which(executable, path=environment.get("PATH")) or executable).open("rb") as file:
             first_line = file.readline(MAX_SHEBANG_BYTES).decode(errors="replace")
     except OSError:
-        # The file cannot be read, for example because it exists only inside a container image. It is then assumed not
-        # to be a script.
+        # The executable cannot be read, perhaps because it exists only in a container image. Assume that it is not a
+        # shell script.
         return False
     if not first_line.startswith("#!"):
         return False

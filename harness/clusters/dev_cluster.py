@@ -39,8 +39,8 @@ FOUNDED_MARKER_FILE = "founded"
 class PortReservation:
     """Reserves a local port for one node, across all restarts of that node.
 
-    The reserving socket is bound but never listens. So the kernel does not give the port to another program, not even
-    as the source port of a connection, which could then connect to itself. The node can still listen on the port,
+    A socket is bound to the port, but never listens. This stops the kernel from assigning the port to another socket
+    while the node is down, even as the source port of an outgoing connection. The node can still listen on the port,
     because it sets SO_REUSEADDR.
     """
 
@@ -119,7 +119,7 @@ def write_connection_info_file(access: DevClusterAccess) -> None:
 
 
 def _remove_access_file(access: DevClusterAccess) -> None:
-    """Removes the access file, unless another dev cluster has overwritten it."""
+    """Removes the file with this cluster's URLs and credentials, unless another dev cluster has overwritten it."""
     if read_dev_cluster_connection_info() == access:
         connection_info_path().unlink(missing_ok=True)
 
@@ -253,7 +253,7 @@ def _find_free_ports(count: int, first_port: int) -> list[int]:
 
 
 def _await_client_port(node: ClusterNode, port: int) -> None:
-    """Waits until the node accepts connections on its client port. Raises `ClusterError` otherwise."""
+    """Waits until the node's client port is open. Raises `ClusterError` if the node exits or the wait times out."""
     deadline = time.monotonic() + START_TIMEOUT_SECONDS
     while time.monotonic() < deadline and node.runtime.exit_status() is None:
         if is_port_open(f"{HOST}:{port}", CONNECT_TIMEOUT_SECONDS):

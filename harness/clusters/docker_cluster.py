@@ -66,7 +66,7 @@ class DockerBackend(ClusterBackend):
         print_message: Callable[[str], None],
         role_images: Mapping[str, Image] | None = None,
     ) -> None:
-        """`role_images` holds the images of the roles that name one. All other nodes use `image`."""
+        """`role_images` maps a role to its own image. The nodes of all other roles use `image`."""
         super().__init__(run_folder)
         self.engine = engine
         self.image = image
@@ -148,7 +148,10 @@ class DockerBackend(ClusterBackend):
         return self.disks.create_launcher_folder(program.name, program.folder / "data") if self.disks else None
 
     def _update_probe_address(self, address: str, pid: int) -> None:
-        """Records the pid of the container with this IP address (0 for none), so that probes can enter its network."""
+        """Records which process has this IP address, so that connectivity tests can enter its network namespace.
+
+        A `pid` of 0 means that the container with this address is not running.
+        """
         if self.network is None:
             return
         if not pid:

@@ -89,7 +89,7 @@ class ExternalNodeRuntime:
             self._pause_requested = False
 
     def is_stopped(self) -> bool:
-        """Returns whether a requested pause has taken effect, which shows in the node no longer responding."""
+        """Returns True if the node was asked to pause and no longer responds."""
         if not self._pause_requested:
             return False
         try:
@@ -236,7 +236,11 @@ class ExternalBackend(ClusterBackend):
             raise ClusterError(f"{method} of {node}: {error}") from error
 
     def address_of_host(self, last_octet: int) -> str:
-        """Returns a node's HOST:PORT. Clients run on this host without addresses of their own, so they get a label."""
+        """Returns the HOST:PORT of the node with this number.
+
+        If the number belongs to a client process, returns a placeholder such as "clients-101". Clients of an external
+        cluster have no IP addresses of their own.
+        """
         node_index = last_octet - FIRST_NODE_OCTET
         if 0 <= node_index < len(self._addresses):
             return self._addresses[node_index]

@@ -82,9 +82,9 @@ class LeaderTracker:
 
     def _record_resignation(self, node: str, at_ns: int, *, was_unresponsive: bool) -> None:
         self._reports.add(NodeEvent(node=node, kind="resigned", at=at_ns, fields={"term": self.leaders.term}))
-        # In a store without terms, two nodes may both claim to lead, and nothing says which claim is newer. If the
-        # presumed leader resigns, the other node is therefore recorded as newly elected. The exception is a leader that
-        # resigns right after being unresponsive, as after a restart or a pause.
+        # In a store without terms, two nodes may both claim to lead, and there is no way to tell which claim is newer.
+        # So when the presumed leader resigns, the other node is recorded as newly elected. No election is recorded if
+        # the resigning node has just been unresponsive, for example because it was restarted or paused.
         other_claimants = [
             other for other, term in self._claimed_terms.items() if term and other not in self._unresponsive_nodes
         ]

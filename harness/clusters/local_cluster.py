@@ -75,7 +75,8 @@ class LocalBackend(ClusterBackend):
             return NamespaceNetwork(daemon_log, self._on_error)
         except HostError as namespace_error:
             self._print_message(f"connections between nodes go through relays, since {namespace_error}")
-            # A process can have only one seccomp listener. The proxy needs it for connect(), so none is left for fsync.
+            # Disk faults are impossible with the proxy. Both need a seccomp listener, the proxy to intercept connect()
+            # and the disk faults to intercept fsync(). A process can have only one such listener.
             self.no_disks_reason = f"disk faults need namespaces, and {namespace_error}"
             try:
                 return ProxyNetwork(daemon_log, self._on_error)
@@ -84,10 +85,11 @@ class LocalBackend(ClusterBackend):
                 raise HostError(message) from proxy_error
 
     def create_data_folder(self, node: str) -> Path:
-        """Creates the node's data folder, in a temporary folder if the node may lack access to the run's folder.
+        """Creates the node's data folder, which is normally inside the run's results folder.
 
-        A store that refuses to run as root switches to another user, who may not be able to traverse the run's folder.
-        The run's folder then has a symlink to the data, until the data is moved there at the end of the run.
+        Some stores switch from root to another user, who may have no access to the results folder. In that case the
+        data folder is created in a temporary folder, with a symlink from the usual place. The data is moved to the
+        usual place when the run ends.
         """
         if not self._needs_temporary_data_folder():
             return super().create_data_folder(node)
@@ -166,8 +168,8 @@ def open_local_cluster(
         reports,
         say,
         needs_sync_tracking=any_fault_needs_fsync_interception(families),
-        # Some stores switch from root to another user. Splitbrain's built-in store is the only one known not to. It is
-        # recognized here by being the only store that writes event files.
+        # Any third-party store may switch from root to another user, but the built-in store never does. Only the
+        # built-in store has the capability `events`, so that capability identifies it.
         nodes_may_drop_root=not adapter.capabilities.events,
     )
     return RealCluster(node_ids, adapter, backend, reports, workers, first_start)

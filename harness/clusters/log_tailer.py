@@ -55,10 +55,11 @@ class LogTailer:
         self._on_events = on_events
         self._on_unexpected_exit = on_unexpected_exit
         self._on_error = reports.report_error
-        # Data folders are searched for text logs too, except in the built-in store, whose log files are Raft logs.
+        # Log files are also looked for in the nodes' data folders. This is skipped for the built-in store, whose data
+        # folder holds its Raft log and no text logs.
         self._log_sizes = LogSizeRecorder([node.folder for node in self._nodes], reports.now, with_data=not event_files)
-        # The times of log lines count from the cluster's start, but reports count from the run's start, which is later.
-        # This event is stored with its time on both scales, so that a report can convert between them.
+        # Log lines are timed from the cluster's start, but the HTML report counts time from the run's start, which is
+        # later. This event is stored with both times, so that the HTML report can compute the offset.
         now_ns = reports.now()
         reports.add(NodeEvent(node="", kind=LOG_TIMES_START_EVENT, at=now_ns, fields={"clock": now_ns}))
         self._decoder = msgspec.json.Decoder(dict[str, Any])
@@ -99,8 +100,8 @@ class LogTailer:
         try:
             while not self._closing.is_set():
                 has_exited = not node.is_down and node.runtime.await_exit(EXIT_WAIT_SECONDS) is not None
-                # `is_down` is checked again after the wait. A fault sets it before it kills a node, so this leaves only
-                # the exits that no fault has caused.
+                # A fault sets `is_down` before it kills a node, and may have done so during the wait. Checking
+                # `is_down` again therefore filters out the exits that a fault has caused.
                 if has_exited and not node.is_down:
                     self._exited_nodes.put(node)
                 self._closing.wait(LOG_POLL_SECONDS)

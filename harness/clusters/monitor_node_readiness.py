@@ -17,7 +17,8 @@ from splitbrain.harness.process import tree
 POLL_INTERVAL_SECONDS = 0.02
 # Ports are probed at this slower interval while no node is starting.
 IDLE_POLL_INTERVAL_SECONDS = 0.25
-# If a node's main program exits, the store may have daemonized. It counts as dead after this many failed probes.
+# A node whose main program has exited may still be running as a daemon, so the monitor probes its port. The node counts
+# as dead after this many failed probes.
 MAX_FAILED_PROBES = 50
 
 

@@ -68,7 +68,7 @@ class Nemesis:
             return format_engine_error(error)
 
     def preparation_steps(self, fault_types: Collection[str]) -> list[Callable[[FaultContext], None]]:
-        """Returns the functions that these fault types need to have run before the first client operation.
+        """Returns the set-up functions of these fault types, which must run before the first client operation.
 
         A function that several types share is listed only once.
         """
@@ -76,7 +76,7 @@ class Nemesis:
         return list(dict.fromkeys(real.before_load for real in implementations if real and real.before_load))
 
     def inject(self, fault: Fault, leaders: LeaderHistory) -> None:
-        """Starts a fault. Errors of the kernel or of Docker are reported as phases of the fault, and not raised."""
+        """Starts a fault in the background. Errors from the kernel or Docker go to the progress callback."""
         fault_type = FAULT_TYPES[fault.family]
         lifecycle = FaultLifecycle(fault, self._report_progress, leader=leaders.current, time_scale=self._time_scale)
         self._lifecycles[fault.id] = lifecycle
@@ -111,10 +111,11 @@ class Nemesis:
         available_nodes = [name for name in ordered_nodes if is_available(nodes[name])]
         leader = leaders.current
         if available_nodes and leader not in available_nodes:
-            # The last known leader is down and its successor is unknown, so the fault targets an available node.
+            # The last known leader is unavailable and no new leader is known, so an available node is targeted instead.
             leader = available_nodes[0]
             lifecycle.resolved["stands_in_for_leader"] = leader
-        # The targets are chosen within the role, but their links may lead to nodes of other roles.
+        # If the fault is limited to one role, its targets are nodes of that role. It may still affect the network links
+        # between those targets and nodes of any other role.
         resolved_fault = msgspec.structs.replace(fault, targets=resolve_targets(fault, leader, members))
         edges = list_links_affected_by_fault(resolved_fault, leader, tuple(nodes), leaders.previous)
         target_nodes: tuple[str, ...] = ()

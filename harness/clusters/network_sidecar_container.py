@@ -108,7 +108,7 @@ class SidecarNetwork(RemoteNetwork):
             for line in lines:
                 self.rpc.deliver_reply(decode_line(line, RpcReply))
         message = f"the helper container has ended: {last_error_line}"
-        # The exit is an error only if the sidecar had finished starting and `close` has not removed it.
+        # The sidecar's exit is an error, unless `close` has caused it or the sidecar was still starting.
         if self.mechanism and self._container_id is not None:
             self._on_error(ClusterError(message))
         self.rpc.fail_all_calls(message)

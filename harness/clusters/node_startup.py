@@ -14,7 +14,8 @@ from splitbrain.harness.topology import RoleLayout, Topology
 from splitbrain.harness.util.threads import map_in_threads
 
 NODE_START_TIMEOUT_SECONDS = 20.0
-# A role may need longer, because its readiness check or its container may wait for a database to be initialized.
+# A store with several roles gets this longer start timeout, because some of its nodes may have to wait until a database
+# has been initialized.
 ROLE_START_TIMEOUT_SECONDS = 60.0
 NODE_START_POLL_SECONDS = 0.02
 READINESS_CHECK_SECONDS = 2.0
@@ -44,12 +45,15 @@ class NodeStartup:
         self._unexpected_exit_statuses: dict[str, int | None] = {}
 
     def start_first_roles(self) -> None:
-        """Starts the roles that wait for no other role. Raises `ClusterError`."""
+        """Starts the nodes of all roles that do not depend on another role. Raises `ClusterError`."""
         if not self._backend.starts_all_nodes_itself:
             self._start_roles([role for role in self._topology.roles if not role.starts_after])
 
     def start_remaining_roles(self) -> None:
-        """Starts all other roles. The nodes' ports and exits must be monitored by now. Raises `ClusterError`."""
+        """Starts the nodes that `start_first_roles` has not started. Raises `ClusterError`.
+
+        The caller must already be monitoring the nodes' ports and exits.
+        """
         if self._backend.starts_all_nodes_itself:
             self._backend.start_all_nodes(self._nodes, self._describe_slow_start)
         self._start_waiting_roles()

@@ -183,5 +183,8 @@ class ChildProcessStarter:
         return ChildProcess(self._spawn_thread.submit(spawn_child).result())
 
     def close(self) -> None:
-        """Ends the starter thread, which makes the kernel kill all remaining children. It is safe to call twice."""
+        """Kills all remaining child processes. It is safe to call this method twice.
+
+        It does so by ending the thread that started them, because the children use PR_SET_PDEATHSIG.
+        """
         self._spawn_thread.shutdown()

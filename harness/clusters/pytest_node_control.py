@@ -27,17 +27,18 @@ CRASH_POINT_TIMEOUT_SECONDS = 20.0
 # reported by its effect, as "create" or "truncate".
 # Plain writes are not intercepted, because that would slow down every request.
 CALL_KINDS = {signature.kind for signature in SYSCALL_SIGNATURES.values()} - {"open", WRITE_CALL}
-# A trap normally pauses a node at a named file system call, and records all calls along the way. This one waits for a
-# call with an empty name. There is no such call, so it only records.
+# A breakpoint (trap) that never pauses the node, because no system call has an empty name. It is still useful, because
+# a node's file system calls are recorded while any breakpoint is set.
 RECORD_ONLY_TRAP = TrapSpec(TrapMode.BEFORE, only="")
-# A node may exit after a test has injected an I/O error. This text is recorded as the reason why that is allowed.
+# Once a test has injected an I/O error, the node is allowed to exit. This text labels that permission.
 FAILED_CALL_EXCUSE = "a call that the test has failed"
 
 
 class ObservedNode:
     """Records the file system calls of one node, and can pause the node at one of them.
 
-    A "crash point" is a kind of call, such as `sync wal/*.wal`. A "trap" is a request to pause at a crash point.
+    A call is identified by a name such as `sync wal/*.wal`, which the code calls a crash point. A breakpoint at such a
+    call is called a trap.
     """
 
     def __init__(self, cluster: RealCluster, name: str, raise_if_cluster_failed: Callable[[], None]) -> None:
@@ -134,7 +135,7 @@ class ObservedNode:
             time.sleep(POLL_INTERVAL_SECONDS)
 
     def _arm_trap(self, trap: TrapSpec) -> None:
-        # Setting a new trap clears the list of file system calls seen so far, so the list is saved first.
+        # Setting a new breakpoint clears the record of the node's file system calls, so that record is saved first.
         self.collect_crash_points()
         self.disks.arm_trap(self.name, trap)
 
@@ -245,8 +246,8 @@ class Hold:
     def fail(self) -> None:
         """Injects an I/O error into the file system call at which the node is paused.
 
-        The error is ENOSPC if the call needs disk space, and EIO otherwise. The node may then exit without failing the
-        test.
+        The error is ENOSPC if the call needs disk space, and EIO otherwise. If the node exits because of the error,
+        that does not count as a test failure.
         """
         __tracebackhide__ = True
         node = self._node

@@ -79,7 +79,7 @@ EVENT_FILE_LATENCY_NS = MILLISECOND
 LEADER_POLL_LATENCY_NS = 200 * MILLISECOND
 
 # Some faults need to know whether clients are still active. Clients count as stopped if they have sent no request for
-# this long. This must exceed a request's timeout, or clients that wait for a response would seem stopped.
+# this long. The value must exceed a request's timeout, or clients that wait for a response would seem stopped.
 LOAD_IDLE_AFTER_NS = 2 * SECOND
 
 
@@ -109,7 +109,7 @@ class RealCluster:
         self._reports = reports
         self._timeout_scale = max(1.0, adapter.capabilities.time_scale)
         self._leader_trackers = {role.name: LeaderTracker(reports) for role in self.topology.roles}
-        # The adapter has already supplied the command line for the next start of these nodes, so it is not asked again.
+        # The nodes whose command line for the next start is already known, so that the adapter need not be asked again.
         self._nodes_with_fresh_command: set[str] = set()
         self._request_by_worker: dict[int, OperationRequest] = {}
         self._sent_at_by_worker: dict[int, float] = {}
@@ -307,10 +307,7 @@ class RealCluster:
         )
 
     def _prepare_node_start(self, name: str) -> None:
-        """Asks the adapter for a node's command line again before a start, if the command line may have changed.
-
-        It may have if the adapter uses one command for a node's first start, and another for its restarts.
-        """
+        """Updates a node's command line before a start, if the adapter uses different commands for restarts."""
         needs_new_command = self.adapter.capabilities.uses_first_start and name not in self._nodes_with_fresh_command
         if self.backend.starts_nodes and needs_new_command:
             node = self.nodes[name]

@@ -10,10 +10,10 @@ from splitbrain.harness.util.errors import HostError
 
 
 class ContainerProcess:
-    """Refers to the main process of a running container by a pidfd, which can never come to mean another process.
+    """Holds a pidfd for a container's main process. Unlike a pid, a pidfd is never reused for another process.
 
-    The process's cgroup must prove that it belongs to the container. If Docker runs in another PID namespace than the
-    harness, the pid that Docker reports can belong to an unrelated process here.
+    The constructor checks the process's cgroup, to make sure that the process really belongs to the container. If
+    Docker runs in another PID namespace, the pid that it reports may belong to an unrelated process here.
     """
 
     def __init__(self, pid: int, container_id: str) -> None:
