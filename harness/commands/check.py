@@ -255,9 +255,9 @@ def _check_and_write_report(file: Path, settings: CheckSettings, out: Path) -> _
     from splitbrain.harness.runner.import_external_history import import_history, write_imported_report
 
     with _add_file_name_to_errors(file, settings):
-        # The checker will run on a converted copy of the history, from which anything that the parser skipped is
-        # missing. The original is parsed here as well, so that the verdict still reports the skipped parts. That is
-        # impossible for a pipe, which can be read only once.
+        # The checker will get a converted copy of the history, which lacks anything that the parser skipped. So the
+        # original is parsed too, and the verdict can then mention the skipped parts. This is not done for a pipe, which
+        # can be read only once.
         original: History | Verdict = History(())
         if file.is_file() or file.is_dir():
             original = read_history(file, settings.format, settings.budget, allow_torn_tail=settings.allow_torn_tail)
@@ -332,8 +332,8 @@ def _check_and_print_warnings(
             f"{escape_single_line(file)}: using model {verdict.model}, chosen by the functions of this history;"
             " --model names another"
         )
-    # A valid history is misleading if its run failed for another reason, so the verdict gets a warning for --json.
-    # Without --json, the same warning is printed elsewhere, after all verdicts.
+    # The run may have failed even though its history is valid, for example because a node crashed. Adding a warning to
+    # the verdict makes that visible in the --json output. The text output prints the same warning separately.
     if note := describe_violation_not_visible_in_history(file):
         verdict.warnings = [*verdict.warnings, note]
     return _FileCheckResult(verdict, interrupted)

@@ -145,13 +145,16 @@ class CheckSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def single_history_option(self) -> str | None:
-        """Returns the name of an option that rules out checking several histories at once, if the user gave one."""
+        """Returns an option that the user gave and that works only with a single history, such as "--witness"."""
         values = {"--witness": self.witness, "--follow": self.follow_idle_seconds, "--report": self.report_folder}
         return next((option for option, value in values.items() if value is not None), None)
 
     @property
     def overrides_check_of_run(self) -> bool:
-        """Returns whether an option requests another check than the one that a run has made of its own history."""
+        """Returns whether the user has given an option, such as --model, that changes how a history is checked.
+
+        Without such options, a history from a run is checked in the same way as during that run.
+        """
         options = (self.model, self.init, self.explicit_model_options, self.format, self.witness, self.order)
         return any(options) or bool(self.follow_idle_seconds)
 

@@ -26,7 +26,8 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.workloads.catalog import WORKLOADS
 
 HISTORY_FILE = "history.jsonl"
-# Every event that a Splitbrain run records has these fields. Rechecking a history with the run's own code needs them.
+# Every event in a history from Splitbrain has these fields. They are required to check the history again in the same
+# way as during its run.
 REQUIRED_EVENT_FIELDS = (
     "process",
     "workload",
@@ -34,7 +35,7 @@ REQUIRED_EVENT_FIELDS = (
 
 
 class HistoryToCheck(NamedTuple):
-    """A history file, and the workload to select from it, or None for all of its operations."""
+    """A history file, and the workload whose operations are checked. If `workload` is None, all are checked."""
 
     file: Path
     workload: str | None
@@ -53,8 +54,8 @@ class _StoredRunFields(msgspec.Struct):
     """The fields of run.json that `check` needs."""
 
     plan: _StoredPlanFields = _StoredPlanFields()
-    # `check --report` imports a history from elsewhere, such as from Jepsen, into a new results folder. In such a
-    # folder, this is the path of the imported file.
+    # If this folder was created by `check --report` from an external history, such as one from Jepsen, this is the path
+    # of the original file.
     imported_from: str = msgspec.field(default="", name="history_of")
     outcome: str = ""
     reasons: list[str] = []
@@ -92,8 +93,9 @@ def list_histories_to_check(path: Path, settings: CheckSettings) -> list[History
         return [HistoryToCheck(history, settings.workload)]
     load_error = register_workloads_of_run(path)
     present = _read_workload_names(history)
-    # The file of a user's workload may have moved since the run. If the history has no other workload, the checker can
-    # choose a model that fits its operations, or ask for one. Otherwise the workload would be skipped without a word.
+    # A user's workload cannot be loaded, perhaps because its file has moved. If the history has several workloads,
+    # raise an error, or this one would be skipped silently. If it is the only workload, continue: the checker then
+    # guesses a model from the operations, or asks for one.
     if load_error and settings.model is None and len(present) > 1 and not present <= WORKLOADS.keys():
         missing = escape_single_line(", ".join(sorted(present - WORKLOADS.keys())))
         raise UsageError(f"{missing} cannot be checked: {load_error}; --workload selects another workload of this run")
@@ -102,7 +104,10 @@ def list_histories_to_check(path: Path, settings: CheckSettings) -> list[History
 
 
 def register_workloads_of_run(path: Path) -> UserWorkloadError | None:
-    """Loads the user-defined workloads of the run with this folder or history. Returns the error if one is missing."""
+    """Loads the user-defined workloads that a run used. `path` is the run's folder or its history file.
+
+    If a workload file cannot be loaded, the error is returned instead of raised.
+    """
     run = _read_run_of_history(path / HISTORY_FILE if path.is_dir() else path) or _StoredRunFields()
     load_error = None
     for workload_file in run.plan.workload_files:
@@ -167,14 +172,14 @@ def recheck_history_with_run_settings(
     # This import is slow, and checks of other histories do not need it.
     from splitbrain.harness.driver.recorder import decode_json_lines
 
-    # The file is parsed twice. The first pass uses the checker's parser, because only that one reports the line of a
-    # syntax error and respects the time and memory limits. The second gives the format that the run's check needs.
+    # The file is parsed twice. `read_history` comes first, because it reports the line of a syntax error and respects
+    # the time and memory limits. `decode_json_lines` then produces the format that `check_workload_history` needs.
     parsed = read_history(history, "jsonl", settings.budget, allow_torn_tail=settings.allow_torn_tail)
     if isinstance(parsed, Verdict):
         return parsed
     content = history.read_bytes()
-    # `decode_json_lines` ignores a last line that lacks a newline. That is right if the line was cut off, in which case
-    # the first pass has warned about it. Otherwise the line is complete, and gets a newline so that it counts.
+    # `decode_json_lines` drops a last line that has no newline, so a newline is added to keep that line. It is not
+    # added if `read_history` gave a warning, because the last line may then be cut off.
     events = decode_json_lines(content if parsed.warnings else content + b"\n")
     if settings.workload not in parsed.workloads():
         # The history has no operations of this workload. Returning None lets the ordinary check report that.

@@ -73,7 +73,7 @@ def write_client_template(language: str, adapter_path: Path) -> WrittenClient:
 
 
 def replace_python_client(adapter_source: str, client: WrittenClient) -> str:
-    """Returns the starter adapter with a client program in place of its methods for operations."""
+    """Edits the source of a new adapter so that it uses a separate client program instead of its Python methods."""
     start, _ = adapter_source.split("    # The following methods are the clients' operations.")
     start = start.replace("import NotDone, System, ", "import ClientProgram, System, ")
     return start + "\n".join(client.adapter_lines) + "\n"

@@ -144,8 +144,8 @@ def run_cli_command(
         with_workloads(plan, split_comma_option(workload)), find_settings_given_by_user(context)
     )
     if rate is None:
-        # A rate of 0 means that each build's request rate is derived from its throughput. Throughput is only measured
-        # in advance if the builds take turns to receive load, so other comparisons use the fixed default rate.
+        # A rate of 0 makes each build's rate depend on its measured throughput. That measurement happens only if the
+        # builds first take turns to receive load. Otherwise, the fixed default rate is used.
         rate = 0.0 if should_alternate_load_between_builds(plan) else DEFAULT_PLAN.rate
     spec = ComparisonSpec(
         plan=replace(plan, rate=rate),

@@ -244,12 +244,12 @@ def _run_admin_subcommand(
 
 
 def _change_membership(client: Client, change: ChangeBody, nodes: list[str]) -> None:
-    """Adds or removes members of the cluster, but rejects a new member without an address for its peers.
+    """Adds or removes members of the cluster. Raises `UsageError` if a new member has no peer address.
 
-    The other nodes could never reach such a member, so it would never catch up and would stay a learner forever. Nodes
-    that the client already knows (`nodes`) are exempt, because they may have been started with each other's addresses,
-    as `splitbrain node` does.
+    Without that address, the other nodes could never reach the new member, and it would stay a learner forever.
     """
+    # The nodes that this client connects to (`nodes`) need no peer address. They may already know each other's
+    # addresses from their command lines, as they do when `splitbrain node` starts them.
     without_address = [node.id for node in (*change.voters, *change.learners) if not node.peer and node.id not in nodes]
     if without_address and (is_voter := _fetch_voter_flags(client, nodes)):
         for node_id in without_address:

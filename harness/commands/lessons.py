@@ -61,8 +61,8 @@ class Lesson(msgspec.Struct, frozen=True):
     # A run's step-by-step animation has several chapters. The tutorial shows the one whose title contains this text.
     chapter_title_part: str
     make_scenario: Callable[[int], Scenario]  # Builds the scenario to simulate from a random seed.
-    # The lesson's text may name a particular leader, such as n1. If this is set, only runs that elected that node are
-    # used.
+    # If a node's name is given here, such as "n1", the lesson uses only simulated runs in which that node was elected.
+    # This is needed if the lesson's text mentions the leader by name.
     required_leader: str = ""
     # If this is set, the tutorial shows the simulated run only from this time on, and skips the setup before it.
     start_ns: int | None = None
@@ -79,8 +79,8 @@ def _make_random_scenario(
 def _make_bank_scenario(seed: int, *, build: str) -> Scenario:
     """Returns a scenario with two simultaneous withdrawals from one bank account.
 
-    The tutorial shows Raft log entries, and the initial balance has none. So the scenario starts with a transfer of 0,
-    which changes nothing but creates an entry that shows the balance.
+    The tutorial shows the Raft log, but no log entry would show the initial balance. So the scenario starts with a
+    transfer of 0, which changes nothing but creates such an entry.
     """
     empty_transfer = {"from": SHARED_ACCOUNT, "to": SHARED_ACCOUNT, "amount": 0}
     first_operation = PlannedOp(SECOND // 2, len(WITHDRAWALS), BANK_WORKLOAD, "transfer", BANK_KEY, empty_transfer)

@@ -114,10 +114,7 @@ def _list_workloads() -> list[ListEntry]:
 
 
 def _list_faults() -> list[ListEntry]:
-    """Lists the fault types that --faults accepts.
-
-    They are followed by `chaos` (a random mix of faults), and then by the types that only occur in that mix.
-    """
+    """Lists the fault types for --faults, then `chaos` (a random mix), then the types that only `chaos` injects."""
     entries: list[ListEntry] = []
     for fault_type in sorted(FAULT_TYPES.values(), key=lambda fault_type: fault_type.schedule_policy is None):
         description = fault_type.description

@@ -54,7 +54,7 @@ PYTHON_CLIENT = """\
 
 
 class ComposeSkeleton(msgspec.Struct, frozen=True):
-    """The part of a new adapter that describes the Compose project."""
+    """The generated source code that describes a Compose project in a new adapter, and messages for the user."""
 
     imported_names: tuple[str, ...]
     attributes: str
@@ -132,7 +132,10 @@ def _add_override_file(files: list[Path]) -> tuple[Path, ...]:
 
 
 def _inspect_available_images(project: Project) -> dict[str, ImageDefaults]:
-    """Returns the defaults of the images that the engine already has. They only improve the guesses."""
+    """Returns the default settings of the project's images, such as their ports, to help guess the adapter's roles.
+
+    Images that Docker does not have yet are skipped.
+    """
     defaults = {}
     with contextlib.suppress(ClusterError), contextlib.closing(connect_to_engine()) as engine:
         for name, service in project.services.items():

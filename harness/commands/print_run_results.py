@@ -79,7 +79,10 @@ def print_run_result(
 
 
 def print_roles_never_hit(records: Sequence[RunResult]) -> None:
-    """Prints the roles that some fault type has hit in none of these runs. That only matters if a run has passed."""
+    """Prints which node roles were never hit by which fault types, so that the user knows what a pass did not test.
+
+    Prints nothing if no run has passed.
+    """
     if not any(record.outcome == Outcome.PASS for record in records):
         return
     lines = describe_roles_never_hit(sum_faults_of_conclusive_runs(records))
@@ -108,9 +111,9 @@ def _print_pages_and_commands(record: RunResult) -> None:
     if (visualiser := page.with_name(VISUALISER_FILE)).is_file():
         print_lines_with_label("visualiser", str(visualiser))
     print_lines_with_label("again", record.command)
-    # A failing simulation also gets a `replay` command, which injects the recorded faults again. So does a failing run
-    # on real nodes with `--faults chaos`. Such a run prefers faults that no run has tried yet, so the original command
-    # would choose others.
+    # After a violation, suggest `replay`, which injects exactly the recorded faults again. This applies to simulated
+    # runs, and to real runs with `--faults chaos`. Repeating the command of a real chaos run would inject different
+    # faults, because chaos prefers faults that have not been tried yet.
     if (record.cluster == "sim" or record.coverage) and record.outcome == Outcome.VIOLATION and record.run:
         print_lines_with_label("replay", shlex.join([PROGRAM, "replay", relative_to_cwd(Path(record.run))]))
 

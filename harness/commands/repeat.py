@@ -181,7 +181,7 @@ def read_published_report(path: Path) -> PublishedReport:
 
 
 def _find_reason_to_skip_claim(claim: Claim, user_settings: list[str]) -> str | None:
-    """Returns why a reported anomaly cannot be tested with the user's settings, or None if it can."""
+    """Returns why an anomaly from a published analysis cannot be tested, or None if it can be tested."""
     if claim.untestable_reason:
         return claim.untestable_reason
     required = _index_settings_by_name(claim.required_settings)
@@ -192,13 +192,14 @@ def _find_reason_to_skip_claim(claim: Claim, user_settings: list[str]) -> str | 
 
 
 def _require_installed_store(run_options: list[str]) -> None:
-    """Raises `ClusterError` if a run with these options would need programs of a shipped store that are missing."""
+    """Raises `ClusterError` if these options select a supported store that must be, but is not, installed locally."""
     parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
     for name in ("--system", "--cluster"):
-        parser.add_argument(name, nargs="?")  # `run` reports a missing value.
+        parser.add_argument(name, nargs="?")  # A missing value is tolerated, because `splitbrain run` reports it.
     parser.add_argument("--set", action="append", default=[])
     given, _ = parser.parse_known_args(run_options)
-    # Containers and external nodes do not use the programs of this machine.
+    # The check applies only to Splitbrain's own adapters with local processes. Containers and external clusters do not
+    # need the store to be installed on this machine.
     if given.system not in SHIPPED_ADAPTERS or given.cluster not in {None, "local"}:
         return
     if not STORE_LOCATION_SETTINGS.isdisjoint(_index_settings_by_name(given.set)):
@@ -238,10 +239,10 @@ def _index_settings_by_name(settings: Iterable[str]) -> dict[str, str]:
 def _try_claim(claim: Claim, options: list[str], seeds: range, *, is_first_claim: bool) -> ClaimResult:
     """Tries to reproduce an anomaly from a published report, by running one seed after another until it occurs.
 
-    If every run is inconclusive, nothing has been learned. The status is then "not tried" instead of "not seen".
+    If every run is inconclusive, the status is "not tried" instead of "not seen".
 
-    Raises `ClusterError` if the store does not start in the command's very first run. All other runs would probably
-    fail in the same way. Once the store has started, such an error may be temporary, so the next seed is tried.
+    Raises `ClusterError` if the store does not start in the very first run, because all other runs would probably fail
+    too. A later failure to start may be temporary, so the next seed is tried.
     """
     result = ClaimResult(claim.statement, ClaimStatus.NOT_TRIED, command=shlex.join([PROGRAM, "run", *options]))
     started = time.monotonic()

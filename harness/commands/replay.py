@@ -147,7 +147,7 @@ def _print_statistics_and_exit(statistics: ReplayStatistics, *, json: bool) -> N
 
 
 def _format_recurrence(statistics: ReplayStatistics) -> str:
-    """Returns a line that says how often the same failure occurred, followed by indented lines on the other runs."""
+    """Returns a summary of several replays: how many had the original failure, and how the rest ended."""
     expected, rate = statistics.expected or "a failure", statistics.rate
     if rate.low is None or rate.high is None:
         return f"{expected}: no run on {statistics.cluster} gave a result; {statistics.could_not_run} could not run"

@@ -16,7 +16,8 @@ from splitbrain.harness.runner.run import ReportPolicy, run_plan
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.progress import make_progress_reporter
 
-# To predict whether the next run will use up the time budget, it is assumed to take this many times the average run.
+# A safety margin for predicting whether the next run will be the last in the time budget. The next run is assumed to
+# take the average duration times this factor.
 RUN_DURATION_MARGIN = 1.2
 
 
@@ -34,9 +35,8 @@ def run_seeds_sequentially(
         elapsed_seconds = time.monotonic() - started
         if budget_seconds is not None and results and elapsed_seconds >= budget_seconds:
             break
-        # Writing an HTML report takes time away from testing, so with a time budget, most passing runs get none. The
-        # last run needs one, because its report shows which faults all runs together have tried. Which run will be the
-        # last can only be estimated.
+        # To save time, a passing run gets an HTML report only if it may be the last run within the time budget. The
+        # last run needs a report, because that report shows which faults all the runs together have tried.
         expected_seconds = elapsed_seconds / len(results) if results else plan.seconds
         expected_end = elapsed_seconds + RUN_DURATION_MARGIN * expected_seconds
         may_be_last = budget_seconds is None or seed == seeds[-1] or expected_end >= budget_seconds
@@ -49,7 +49,7 @@ def run_seeds_sequentially(
         if budget_seconds is None:
             continue
         if result.outcome == Outcome.INFRASTRUCTURE and not any(sum(run.operations.values()) for run in results):
-            # The store has never started, so further runs would fail in the same way.
+            # No run so far has completed an operation, so the store probably cannot start. More runs would not help.
             break
         spent = f"{time.monotonic() - started:.0f} of {budget_seconds:g} s are spent"
         progress.print_message(f"run {len(results)}: {result.outcome}; {spent}")

@@ -168,7 +168,8 @@ def find_settings_given_by_user(context: typer.Context) -> set[str]:
     given_options = find_given_options(context)
     fields = given_options & {*FIELDS_DRAWN_BY_CHAOS, "faults"}
     if "=" in context.params.get("nodes", ""):
-        fields.discard("nodes")  # Counts of roles leave the total number of nodes to the adapter.
+        # `--nodes app=3` sets the count of one role. It does not fix the total number of nodes.
+        fields.discard("nodes")
     if "workload" in given_options:
         fields.add("workloads")
     if context.params.get("consistency"):

@@ -118,8 +118,8 @@ def find_campaign_folder(results: Path, name: str) -> Path:
     """
     all_folders = [path.parent for path in results.glob(f"*/{METADATA_FILE}")]
     if name:
-        # `results/NAME` is normally a symlink to the newest folder of that campaign. The link is not created if a file
-        # or folder already has that name, so the newest folder is also looked up directly.
+        # `results/NAME` is normally a symlink to the campaign's newest folder. The symlink is missing if a file or
+        # folder already had that name, so the newest folder is a candidate too.
         latest = list_campaign_folders(results, name)[-1:] if results.is_dir() else []
         candidates = [path for path in (Path(name), results / name, *latest) if (path / METADATA_FILE).is_file()]
     else:

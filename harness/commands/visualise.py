@@ -35,7 +35,8 @@ def run_cli_command(run: RunArgument = "latest", out: ResultsOption = "results",
     folder = find_run_folder(Path(out), run)
     page = folder / VISUALISER_FILE
     if page.is_file() and not any(folder.glob("nodes/*/*")):
-        # The page is built from the nodes' files, which have been deleted since. Rebuilding it would lose information.
+        # The existing page is kept. It was built from the nodes' files, which no longer exist, so a new page would show
+        # less.
         print_notice(f"the files of the nodes were deleted, so {page.name} stays as it is")
     else:
         try:
