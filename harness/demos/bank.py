@@ -44,7 +44,7 @@ HistoryEvent = dict[str, Any]
 
 
 class BankDemoResult(msgspec.Struct, frozen=True):
-    """The course and result of the two withdrawals on one build of the node."""
+    """The result of the demo in which two clients withdraw money at once, with a step-by-step explanation."""
 
     build: str
     steps: tuple[str, ...]
@@ -67,7 +67,7 @@ class CommitRecorder(StepObserver):
 
 
 def run_bank_demo(build: str) -> BankDemoResult:
-    """Simulates the two withdrawals on a build, and explains the result step by step."""
+    """Simulates two clients that withdraw from one bank account at once, and explains the result step by step."""
     recorder, history = _simulate_with_required_leader(build)
     completions = sorted(filter(_is_withdrawal_completion, history), key=lambda event: event["worker"])
     paid = sum(event["value"]["amount"] for event in completions if event["type"] == "ok")
