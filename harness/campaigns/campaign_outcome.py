@@ -31,7 +31,7 @@ from splitbrain.harness.reports.run_loader import read_run
 
 
 class CellComparison(msgspec.Struct, frozen=True):
-    """The result of comparing the build of one campaign configuration with its baseline build."""
+    """The result of comparing a tested build with a baseline build, such as the last release."""
 
     cell: Cell
     comparison: Comparison
@@ -82,7 +82,10 @@ class CampaignReport(msgspec.Struct, frozen=True):
         return worst_outcome(outcomes)
 
     def find_known_signatures(self, cell_index: int) -> set[str]:
-        """Returns the signatures of one configuration's failures that the user has already marked as known."""
+        """Returns the labels, such as `stale-read/follower`, of the failures that the user has marked as known.
+
+        Only failures of the test configuration at `cell_index` are included.
+        """
         build = self.metadata.cells[cell_index].plan.target_name
         signatures = self.results.tallies[cell_index].violations
         return {
@@ -94,7 +97,10 @@ class CampaignReport(msgspec.Struct, frozen=True):
 
 
 def summarize_failure_groups(report: CampaignReport) -> list[GroupSummary]:
-    """Returns a summary of each group of failures. Known groups come last, and frequent groups before rare ones."""
+    """Returns a summary of each group of similar failures, with the most frequent group first.
+
+    Groups that the user has marked as known bugs are moved to the end.
+    """
     earlier_campaigns = list(read_earlier_campaign_summaries(report.folder, report.metadata.campaign))
     summaries = [_summarize_group(report, group, earlier_campaigns) for group in report.groups]
     return sorted(summaries, key=lambda group: (group.status == GroupStatus.KNOWN, -group.runs, group.signature))

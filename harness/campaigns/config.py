@@ -48,7 +48,7 @@ class Matrix(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     block: Annotated[int, msgspec.Meta(ge=1)] = DEFAULT_PLAN.block
     # Configurations share the time budget in proportion to their weights.
     weight: Annotated[float, msgspec.Meta(gt=0)] = 1.0
-    # Each configuration gets no more runs once its runs have taken this long in total, such as "1h".
+    # The time limit for each configuration, such as "1h". The durations of all its runs count towards the limit.
     budget: str = ""
     least: NonNegativeInt = 1  # Each configuration runs at least this many times.
     enough: NonNegativeInt = 0  # A configuration gets no more runs after this many violations. 0 means no limit.

@@ -1,7 +1,8 @@
 """Deletes run folders that are too old or take too much disk space, according to a campaign's `[keep]` table.
 
-Passing runs are deleted before failing runs, and older runs before newer ones. At least one run is kept for each
-distinct failure. A campaign's summary, tables and pages are never deleted.
+A failing run is never deleted for its age alone. To free space, passing runs are deleted first, and older runs before
+newer ones. At least one run is kept for each distinct failure. A campaign's summary, tables and pages are never
+deleted.
 """
 
 from __future__ import annotations

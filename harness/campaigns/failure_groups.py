@@ -72,7 +72,7 @@ class GroupSummary(msgspec.Struct, frozen=True):
     # exists.
     scenario: str = ""
     story: tuple[str, ...] = ()
-    # The date and git revision of the campaign since which this failure has occurred in every campaign.
+    # When this failure appeared, as a date and a git revision. Every campaign since then has had the failure.
     first_seen: str = ""
     last_without: str = ""  # The date and git revision of the last campaign that did not have this failure.
     # The number of consecutive earlier campaigns that also had this failure.
@@ -137,9 +137,9 @@ def classify_failure_as_new_or_known(
 
 
 def join_known_failure_notes(known: Sequence[KnownFailure], build_signatures: Sequence[tuple[str, str]]) -> str:
-    """Returns the notes that the user has written about a group of failures in the list of known failures.
+    """Looks up failures in the user's list of known bugs, and returns the user's notes on them as one string.
 
-    `build_signatures` lists the failures in the group, each as a tuple of the build and the failure's label.
+    Each item of `build_signatures` is a build and the label of a failure, such as `stale-read/follower`.
     """
     notes = [
         entry.note

@@ -49,7 +49,7 @@ def _group_runs_by_store(
 def _name_store(plan: Plan, run: RunResult) -> str:
     """Returns a name for the tested store, such as "etcd, 3 nodes".
 
-    If the store has roles, the number of nodes is taken from `run`, because `plan` does not have the roles.
+    If the store has several kinds of node, only `run` lists them all. The nodes are then counted there, not in `plan`.
     """
     node_count = sum(len(role.nodes) for role in run.roles) or plan.nodes
     name = f"{plan.target_name}, {format_count(node_count, 'node')}"
@@ -89,8 +89,8 @@ def _compute_total_after_all_runs(counts: Sequence[tuple[float, float]]) -> floa
     """Returns the final value of a counter to which every run adds, such as the number of faults ever injected.
 
     `counts` has one pair per run: how much the run added, and the total that the run reported. The largest reported
-    total may be too low, because parallel runs do not see each other's additions. For example, two runs that start at
-    100 and add 5 each both report 105. This function then returns 110.
+    total may be too low, because parallel runs on different machines do not see each other's additions. For example,
+    two runs that start at 100 and add 5 each both report 105. This function then returns 110.
     """
     before_campaign = min(total - own for own, total in counts)
     return max(before_campaign + sum(own for own, _ in counts), *(total for _, total in counts))

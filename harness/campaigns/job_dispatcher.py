@@ -54,8 +54,9 @@ class JobDispatcher:
         )
         self._results = CampaignResults(metadata.cells, folder)
         self._known_failures = read_known_failures(Path(metadata.known_failures_file))
-        # The failures for which a rerun has been queued, as (configuration index, failure signature). A rerun simulates
-        # a failing seed again to write its results folder, and one rerun per failure is enough.
+        # A failing seed is simulated a second time to save its logs and history, but only once for each distinct
+        # failure. This set holds the failures that have already been queued for that, as (configuration index, failure
+        # label).
         self._rerun_signatures: set[tuple[int, str]] = set()
         self._priority_jobs: list[Job] = []  # Reruns and retries wait here, and start before any new job.
         self._submitted_jobs: dict[JobKey, Job] = {}
@@ -199,7 +200,7 @@ class JobDispatcher:
             )
             result = next(recovered, result)
         if is_interrupted_without_violation(result.record):
-            # The job is not written to the journal, so it runs again when the campaign is resumed.
+            # An interrupted job is not recorded as finished, so it runs again when the campaign is resumed.
             self._is_stopping = True
             return
         self._attempts[result.key] += 1
@@ -232,7 +233,8 @@ class JobDispatcher:
         failed_rows = [row for row in result.rows if row.outcome == Outcome.VIOLATION]
         for index, row in enumerate(failed_rows):
             key = result.cell, next(iter(row.signatures), "")
-            # If the user has chosen the seeds, each job's first failing seed is rerun even if its failure is not new.
+            # If the user has listed the seeds, each job's first failing seed always gets a results folder. That holds
+            # even if another seed has already shown the same failure.
             if key not in self._rerun_signatures or (index == 0 and not cell.fresh):
                 self._rerun_signatures.add(key)
                 rerun = make_rerun_job(result.cell, cell, row.seed, str(self._folder.parent), self._folder.name)

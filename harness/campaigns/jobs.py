@@ -44,8 +44,8 @@ from splitbrain.harness.util.text import format_count
 
 logger = logging.getLogger("splitbrain")
 
-# A simulated seed without a results folder keeps its failure messages in the job's result. To keep the result small,
-# only this many messages are kept per seed. More are kept if the seed has more distinct violations.
+# Limits the number of failure messages per seed, to keep the result of a job with many seeds small. A seed with more
+# distinct violations than this keeps one message for each violation.
 MAX_REASONS_PER_SEED = 3
 # A failing seed is simulated again with each of these extra seeds (salts), to see which other symptoms its bug can
 # cause. A salt changes the random behaviour of the network, disks and clocks, but not the operations or faults.
@@ -86,10 +86,11 @@ class SeedResult(msgspec.Struct, array_like=True, omit_defaults=True):
     operations: tuple[int, int, int]  # The numbers of operations that completed as ok, fail and info.
     wall_seconds: float
     simulated_seconds: float = 0.0
-    # Messages that say why the run did not pass. The list starts with one message for each entry of `signatures`.
+    # Messages that say why the run did not pass. First comes one message for each distinct violation, in the same order
+    # as the violations' labels in `signatures`.
     reasons: tuple[str, ...] = ()
     run: str = ""  # This is the name of the run's folder, if it has one.
-    signatures: tuple[str, ...] = ()  # Short labels for the run's violations, the most specific one first.
+    signatures: tuple[str, ...] = ()  # Short labels for the run's violations, with likely root causes first.
     is_idle: bool = False  # Whether the run was inconclusive only because too few operations or faults happened.
 
     @property
@@ -110,9 +111,9 @@ class JobResult(msgspec.Struct, frozen=True):
     # The simulator records when a run gets into certain rare situations of the protocol. This maps the name of each
     # such situation to the number of runs that got into it.
     probe_counts: dict[str, int] = msgspec.field(default_factory=dict, name="seen")
-    # One bug can show different symptoms, so a failing run is simulated again with other timing. This counts the
-    # symptoms (signatures) of those simulations. For example, {"A": {"A": 5, "B": 2}} means that a run with the symptom
-    # A showed A five times and B twice.
+    # One bug can show different symptoms, so a failing seed is simulated again with different timing. This field maps
+    # the original symptom to a count of all symptoms seen. For example, {"A": {"A": 5, "B": 2}} says that a seed first
+    # failed with A. Over all its simulations, it failed five times with A and twice with B.
     variant_signatures: dict[str, dict[str, int]] = msgspec.field(default_factory=dict, name="ways")
     tries: int = 1
     is_rerun: bool = msgspec.field(default=False, name="witness")
@@ -182,10 +183,12 @@ def _find_variants_of_failures(plan: Plan, rows: Sequence[SeedResult]) -> dict[s
 
 
 def count_failure_signatures_under_other_timings(scenario: Scenario, signature: str) -> dict[str, int]:
-    """Simulates a failing scenario with other random timing, and counts how often each failure signature occurs.
+    """Simulates a failing scenario several more times with different timing, and counts how often each symptom occurs.
 
-    One bug can break several rules, and chance decides which rule breaks first. `cluster_failures_by_cause`
-    uses these counts to recognize different symptoms of the same bug. The counts include the original signature.
+    A symptom is a label such as `stale-read/follower`. The original failure, `signature`, is counted too.
+
+    One bug can break several rules, and chance decides which rule breaks first. `cluster_failures_by_cause` uses these
+    counts to recognize different symptoms of the same bug.
     """
     counts = Counter([signature])
     for salt in VARIANT_SALTS:
@@ -208,7 +211,7 @@ def _simulate_signatures_with_salt(scenario: Scenario, salt: int) -> tuple[str, 
 def format_one_message_per_violation_type(findings: Sequence[Finding]) -> dict[str, str]:
     """Maps each type of violation in a run, such as `stale-read/follower`, to a message that describes it.
 
-    The most specific type comes first. If several findings have the same type, the first finding's message is used.
+    Likely root causes come first. If several violations have the same type, the message of the first one is used.
     """
     reasons = {finding_signature(finding): format_reason(finding) for finding in reversed(findings)}
     return {signature: reasons[signature] for signature in violation_signatures(findings)}

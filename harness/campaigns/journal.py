@@ -31,7 +31,7 @@ class CampaignMetadata(msgspec.Struct, frozen=True):
     digest: str
     began: str  # The time is in UTC, like the one in the folder's name.
     cells: tuple[Cell, ...]
-    # The number of planned jobs. Configurations that run seeds until the time is up are not counted.
+    # The number of planned jobs. It leaves out tests that have no fixed number of seeds and run until the time is up.
     planned_jobs: int = msgspec.field(name="asked")
     revision: str = ""  # This is the git revision of Splitbrain.
     dirty: bool = False  # Whether Splitbrain's git working tree had uncommitted changes.
@@ -71,7 +71,10 @@ def read_journal(folder: Path) -> Iterator[JobResult]:
 
 
 def _upgrade_legacy_job_result(result: JobResult) -> None:
-    """Fills in the findings and signatures of a result from an earlier release, which stored only the reasons."""
+    """Converts a result from an earlier release, which described each failure only by a message.
+
+    The structured details and the short label of each failure are derived from that message.
+    """
     if result.record.outcome != Outcome.PASS:
         result.record.findings = load_stored_findings(result.record)
     for row in result.rows:

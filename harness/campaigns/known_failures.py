@@ -52,7 +52,10 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def signatures(self) -> set[str]:
-        """Returns all signatures of the entry, converted to the current format."""
+        """Returns the labels of all symptoms of this known failure, such as `stale-read/follower`.
+
+        Labels from older releases are converted to the current format.
+        """
         return set(upgrade_signatures([self.signature, *self.also]))
 
     def overlaps_with(self, other: KnownFailure) -> bool:
@@ -66,10 +69,10 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return bool(self.signatures & other.signatures)
 
     def subtract_entry(self, other: KnownFailure) -> KnownFailure | None:
-        """Returns this known-failure entry minus the builds or symptoms in `other`, or None if nothing is left.
+        """Returns the part of this known failure that `other` does not cover, or None if `other` covers all of it.
 
-        For example, if this entry lists the symptoms A and B, and `other` lists A, the result lists only B. Builds are
-        subtracted first. If any builds remain, the symptoms are left unchanged.
+        For example, if this entry lists the symptoms A and B, and `other` lists A, the result lists only B. If this
+        entry names builds that `other` does not, the result has only those builds, and keeps all symptoms.
         """
         if remaining_builds := tuple(build for build in self.planted if build not in other.planted):
             return replace(self, planted=remaining_builds)
@@ -156,14 +159,16 @@ def write_known_failures(path: Path, failures: Sequence[KnownFailure]) -> None:
 def _insert_or_replace_entry(text: str, failure: KnownFailure) -> str:
     """Returns the text of the file of known failures, with the entry `failure` added.
 
-    If the file already has entries for the same failure, the new entry replaces them in place. Otherwise it is
-    appended. If a replaced entry also covered other symptoms or builds, an entry for those remains in the file.
+    The new entry takes the place of any old entries for the same failure, or is appended if there are none. An old
+    entry may be replaced only in part. For example, if it lists the symptoms A and B, and the new entry lists only A,
+    it stays in the file with B.
     """
     overlapping = _locate_overlapping_entries(text, failure)
     if not overlapping:
         return f"{text.rstrip()}\n\n{_format_toml_entry(failure)}"
     first_start = overlapping[0][0]
-    # Editing from the end of the text keeps the earlier offsets valid.
+    # The entries are replaced from last to first, so that an edit does not shift the entries that are still to be
+    # edited.
     for start, end, old_entry in reversed(overlapping):
         entries = [failure] if start == first_start else []
         if remainder := old_entry.subtract_entry(failure):

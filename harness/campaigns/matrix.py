@@ -131,8 +131,8 @@ def _reject_duplicate_runs(campaign_name: str, cells: Iterable[Cell]) -> None:
         if cell.regression or cell.scenario:
             continue
         earlier_seeds = seeds_by_plan.setdefault(replace(cell.plan, seed=0, explicit_fields=()), set())
-        # Two identical configurations with `seeds = "fresh"` would generate the same seeds, so they are duplicates too.
-        # To detect that cheaply, each of them is treated as having the single seed -1.
+        # Generated seeds (`seeds = "fresh"`) are pseudo-random, so two identical configurations would get the same
+        # ones. The placeholder -1 stands for all generated seeds, which lets the loop below detect such a duplicate.
         seeds = (-1,) if cell.fresh else cell.all_seeds
         for seed in seeds:
             if seed in earlier_seeds:

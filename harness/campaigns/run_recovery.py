@@ -1,4 +1,4 @@
-"""Recovers the results of runs that left a folder, but were killed before they reached the campaign's journal."""
+"""Recovers run results that an interrupted campaign did not record, by reading them from the runs' own folders."""
 
 from __future__ import annotations
 

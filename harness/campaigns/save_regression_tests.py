@@ -54,10 +54,13 @@ class _RegressionEntry(NamedTuple):
 
 
 def choose_regressions_file(run: Path) -> Path:
-    """Returns the default regressions file for a run.
+    """Returns the default file in which a failed run is saved as a regression test.
 
-    For a run of a campaign, the file is next to that campaign's list of known failures. Otherwise it is in the folder
-    `campaigns` if that exists, or else in the working directory.
+    The file goes into the first of these folders that applies:
+
+    - the folder with the list of known failures, if the run was part of a campaign;
+    - the folder `campaigns`, if it exists;
+    - the working directory.
     """
     if metadata := read_campaign_metadata(run.parent):
         return Path(metadata.known_failures_file).with_name(REGRESSIONS_FILE)
@@ -107,8 +110,9 @@ def _make_entry_for_run(run: Path, file: Path) -> _RegressionEntry:
     if stored.outcome != Outcome.VIOLATION:
         outcome = stored.outcome or "it was never checked"
         raise UsageError(f"{run.name} did not fail ({outcome}): there is nothing to keep")
-    # If possible, only the run's seed and options are stored. That does not work for a run whose faults depended on
-    # what earlier runs had tried, because the same seed would now give different faults.
+    # The regression test normally consists of just the run's seed and options. But some runs choose their faults based
+    # on what earlier runs have tried, so the same seed would now give different faults. For such a run, the test uses a
+    # scenario file instead.
     if not uses_search_history(stored.plan) and (matrix := _convert_command_to_matrix(shlex.split(stored.command))):
         for key in {"systems", "workloads"} & matrix.keys():
             matrix[key] = [rebase_file_paths(value, Path(), file.parent) for value in matrix[key]]

@@ -1,8 +1,9 @@
-"""Chooses which configuration ("cell") in a campaign's test matrix gets the next job.
+"""Chooses which configuration in a campaign's test matrix runs next. The code calls a configuration a cell.
 
 Without a time budget, the configurations take turns, so that a campaign that stops early has still tried each of them.
-With a budget, each configuration first gets its minimum number of runs. They then share the time according to their
-weights. A configuration may also have a budget of its own, after which it gets no more jobs.
+
+With a budget, each configuration first gets its minimum number of runs. The time is then divided among the
+configurations according to their weights. A configuration also stops if it has used up a time limit of its own.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ class Scheduler:
         return make_job_for_campaign_configuration(index, self._cells[index], number, self._out, self._folder_name)
 
     def find_unfinished_cells(self) -> list[int]:
-        """Returns the indexes of the campaign configurations that still have jobs to start."""
+        """Returns the indexes of the test configurations that still have runs to start."""
         return [index for index in range(len(self._cells)) if self._has_jobs_left(index)]
 
     def find_missing_clusters(self, lacks_cluster: Callable[[str], bool]) -> tuple[str, ...]:

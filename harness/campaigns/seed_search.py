@@ -1,10 +1,10 @@
 """Simulates many seeds on all cores, until the first violation or the end of a time budget.
 
-The result depends only on the seeds: they are processed in order, and the violation with the smallest seed counts.
+Results are processed in the order of their seeds, so the outcome does not depend on which core finishes first. If
+several seeds fail, the smallest one is reported.
 
-With random faults, too little happens in some runs. For example, a fault may wait for an event that never occurs, or
-all nodes may be partitioned. Such an "idle" run is inconclusive, but the search still passes if most of its runs are
-conclusive.
+Some random runs test almost nothing. For example, a fault may wait for an event that never occurs, or all nodes may be
+partitioned. Such a run is inconclusive, but the search still passes if most of its runs are conclusive.
 """
 
 from __future__ import annotations
@@ -235,7 +235,7 @@ def _simulate_chunks_in_parallel(
             for future in pending:
                 if search.violation is None and future.done() and not (future.cancelled() or future.exception()):
                     search.add_chunk_result(*future.result())
-        # After a violation, the chunks with later seeds are no longer needed.
+        # The search ends at the first violation, so the seeds that are still waiting need not be simulated.
         for future in pending:
             future.cancel()
 

@@ -16,8 +16,8 @@ CONDITIONAL_UPDATES = frozenset({"dequeue", "pop", "receive", "insert", "remove"
 def is_update(request: OperationRequest) -> bool:
     """Returns whether the request may change the store's data.
 
-    A request names its operation after the adapter method that performs it. That can differ from the operation's name
-    in the history: reading a list is `read` in the history, but `elements` in a request.
+    The decision is based on `request.f`, which is the name of an adapter method. That name can differ from the one in
+    the history. For example, the method `elements` reads a list, and the history records this as `read`.
     """
     if request.passes_values:
         return not request.is_declared_read

@@ -52,13 +52,13 @@ class ReportQueue:
         os.eventfd_write(self._wakeup_fd, 1)
 
     def watch_fd(self, fd: int, read: Callable[[], object]) -> Callable[[], object]:
-        """Makes `poll` call `read` whenever the file descriptor is readable, until `read` returns False.
+        """Registers a callback: `poll` calls `read` whenever `fd` is readable, until `read` returns False.
 
-        This lets the main loop read a pipe itself. The alternative, a thread that reads the pipe, would have to wake up
-        the main loop for each message.
+        The main loop can thus read `fd` itself. A separate reader thread would have to wake up the main loop for each
+        message.
 
-        Returns a function that ends the watch. The caller must call that function before it closes the file descriptor,
-        and not during a `poll`.
+        Returns a function that unregisters the callback. Call that function before closing `fd`, and never during a
+        `poll`.
         """
         self._readers[fd] = read
         return partial(self._readers.pop, fd, None)

@@ -27,8 +27,8 @@ class ComposeContainer(ContainerNodeRuntime):
     ) -> None:
         """Prepares the container.
 
-        With `may_be_one_shot`, a successful exit is reported as a mistake in the adapter, and not as a crash. The
-        service is then probably a set-up job that the user has wrongly declared as a node.
+        Set `may_be_one_shot` if the service could be a set-up job that the user has wrongly declared as a node. If that
+        service exits with status 0, the user is told to fix the adapter, and no crash is reported.
         """
         super().__init__(engine, spec, on_error, on_pid_change)
         self.health_check = health_check

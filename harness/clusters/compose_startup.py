@@ -24,7 +24,8 @@ RESTART_DELAY_SECONDS = 0.5
 ONE_SHOT_TIMEOUT_SECONDS = 180.0
 # After a node has passed its health check, the services that depend on it wait up to this long for its port to open.
 # The health check alone is not enough: the PostgreSQL and MySQL images pass it while they still run a temporary server
-# on a Unix socket. The wait is limited, because the node may itself be waiting for one of those services.
+# on a Unix socket. (Docker checks too rarely to notice this.) The wait is limited, because the node may itself be
+# waiting for one of those services.
 PORT_WAIT_SECONDS = ROLE_START_TIMEOUT_SECONDS / 2
 
 
@@ -48,8 +49,8 @@ class ComposeStartup:
         self._finished: set[Instance] = set()
         self._restart_times: dict[Instance, float] = {}
         self._healthy_times: dict[Instance, float] = {}
-        # The last time that any container was started or became ready. Timeouts count from this time, because an early
-        # node may be unable to become healthy until a later service has run.
+        # The last time that any container was started or became ready. Start-up timeouts count from this time, because
+        # a node may have to wait for another service before it can become healthy.
         self._last_progress_at = time.monotonic()
 
     def run(self) -> None:
@@ -123,8 +124,8 @@ class ComposeStartup:
         # for it.
         suspects = [instance for instance in running if not instance.is_node] or running
         for instance in suspects:
-            # A container that keeps restarting gets twice the time here. `_handle_exit` can then report its repeated
-            # exits first, which is more helpful than a plain timeout.
+            # The start-up timeout is doubled for a container that keeps restarting. `_handle_exit` then has time to
+            # report the repeated exits, which tells the user more than a plain timeout.
             if self._is_overdue(instance, factor=2 if self._nodes[instance].start_count > 1 else 1):
                 raise self._build_error(instance, self._describe_timeout(instance))
 

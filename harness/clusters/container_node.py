@@ -206,7 +206,7 @@ class ContainerNodeRuntime:
                 if number in {signal.SIGSTOP, signal.SIGCONT}:
                     tree.signal_tree(self.pid, number)
             except (HostError, PermissionError):
-                # The current user may not signal the process directly, so from now on all signals go through Docker.
+                # Sending the signal directly has failed, so from now on all signals go through Docker.
                 self._close_process_handle()
             else:
                 return

@@ -4,8 +4,8 @@ The node is killed at a chosen file system call, such as an fsync or a rename. T
 injects all other faults. So this module kills the node itself, and then adds the crash to the run's list of faults for
 reports and replays.
 
-The first run of a series does not kill the node. It only shows that the node can start at all, and records the file
-system calls at which later runs can kill it.
+If the node cannot start again, the store is blamed. That is fair only if the node can start at all, so the first run of
+a series does not kill it. That run also records the file system calls at which later runs can kill the node.
 """
 
 from __future__ import annotations
@@ -70,10 +70,7 @@ class FirstStart:
         self.crash_coverage = CrashCoverage()
 
     def inspect_program(self, program: NodeProgram) -> None:
-        """Is called with a node's command line before the node starts.
-
-        The subclass that crashes nodes uses this to skip nodes that are started by a shell script.
-        """
+        """Lets a subclass examine a node's command line before the node starts. Does nothing by default."""
 
     def arm_crash_trap(self, disks: Disks | None) -> None:
         """Tells the interceptor of file system calls to stop the node when it makes the chosen call."""
@@ -95,7 +92,10 @@ class FirstStartCrash(FirstStart):
     """Kills one node while it starts for the first time, at a chosen file system call."""
 
     def __init__(self, fault: Fault, choice: CrashChoice, plan: Plan, *, is_scheduled: bool = False) -> None:
-        """Prepares the crash. `is_scheduled` is True if it comes from the user's fault schedule or from a replay."""
+        """Prepares to kill a node during its first start.
+
+        `is_scheduled` is True if the user's fault schedule or a replay has requested this kill.
+        """
         super().__init__()
         self._fault = fault
         self._choice = choice
@@ -109,10 +109,11 @@ class FirstStartCrash(FirstStart):
         self._failed_start: NodeExit | None = None
 
     def inspect_program(self, program: NodeProgram) -> None:
-        """Decides not to kill the node during its first start if a shell script starts the node.
+        """Cancels the planned kill if the node's command is a shell script.
 
         Such a script usually belongs to the adapter, and not to the store. If a kill left the script unable to run
-        again, the store would be blamed wrongly. A kill that the fault schedule explicitly requests still happens.
+        again, the store would be blamed wrongly. The kill is not cancelled if the fault schedule explicitly requests
+        it.
         """
         if program.name == self._node and not self._is_scheduled:
             self._is_skipped = is_shell_command(program.command, program.environment)
@@ -173,8 +174,8 @@ class FirstStartCrash(FirstStart):
     def _restart_after_crash(self, node: ClusterNode, context: FaultContext) -> None:
         node.allow_exit(self._fault.id, excuse_log=False)
         for _ in range(MAX_START_ATTEMPTS):
-            # This breakpoint (trap) matches no system call, so it never stops the node. It is set only to record the
-            # node's file system calls, which show when the start-up is over.
+            # Record the node's file system calls without stopping the node at any of them. The start-up counts as
+            # finished once the node is serving and no new kinds of call appear.
             context.disks.arm_trap(
                 self._node, build_syscall_trap_for_crash(CrashChoice(NodePhase.FIRST_START, {}), CRASH_KIND)
             )
@@ -189,7 +190,7 @@ class FirstStartCrash(FirstStart):
             context.on_unexpected_exit(node)
 
     def _await_trap_or_startup(self, node: ClusterNode, disks: Disks) -> None:
-        """Waits until the node has stopped at the chosen file system call, has exited, or has finished starting."""
+        """Waits until the node finishes starting, exits, or reaches the system call at which it is to be killed."""
         point_count = 0
         last_activity = time.monotonic()
 
@@ -208,8 +209,8 @@ class FirstStartCrash(FirstStart):
 def plan_crash_during_first_boot(log: RunLog, earlier_runs: CoverageRecord | None) -> FirstStart:
     """Decides whether, and at which file system call, a node is killed during its very first start.
 
-    A crash that the run's fault schedule requests comes first. Otherwise, the choice is based on `earlier_runs`, which
-    records where earlier runs have crashed nodes. Without `earlier_runs`, no node is killed. Raises `ClusterError`.
+    If the run's fault schedule contains such a kill, that kill is used. Otherwise this function may choose one, and
+    prefers calls that `earlier_runs` have not tested. It chooses none if `earlier_runs` is None. Raises `ClusterError`.
     """
     for fault in log.schedule:
         if fault.family == CRASH.name and fault.parameters.get("phase") == NodePhase.FIRST_START:

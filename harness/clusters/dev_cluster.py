@@ -40,8 +40,8 @@ class PortReservation:
     """Reserves a local port for one node, across all restarts of that node.
 
     A socket is bound to the port, but never listens. This stops the kernel from assigning the port to another socket
-    while the node is down, even as the source port of an outgoing connection. The node can still listen on the port,
-    because it sets SO_REUSEADDR.
+    while the node is down, even as the source port of an outgoing connection. A connection to the node could otherwise
+    end up connected to itself. The node can still listen on the port, because it sets SO_REUSEADDR.
     """
 
     def __init__(self) -> None:

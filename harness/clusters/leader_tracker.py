@@ -71,7 +71,7 @@ class LeaderTracker:
             time.sleep(POLL_INTERVAL_SECONDS)
 
     def _term_of_claim(self, node: str, claimed_term: int) -> int:
-        """Returns the new leader's term: the term that it reported or, in a store without terms, a count of leaders."""
+        """Returns the term of a node that claims to be the leader. If the store has no terms, one is made up."""
         if claimed_term > 1:
             return claimed_term
         # This store has no terms, so the tracker makes them up: it adds 1 whenever a different node becomes the leader.
@@ -83,8 +83,8 @@ class LeaderTracker:
     def _record_resignation(self, node: str, at_ns: int, *, was_unresponsive: bool) -> None:
         self._reports.add(NodeEvent(node=node, kind="resigned", at=at_ns, fields={"term": self.leaders.term}))
         # In a store without terms, two nodes may both claim to lead, and there is no way to tell which claim is newer.
-        # So when the presumed leader resigns, the other node is recorded as newly elected. No election is recorded if
-        # the resigning node has just been unresponsive, for example because it was restarted or paused.
+        # So when the presumed leader resigns, the other node is recorded as newly elected. This is skipped if the old
+        # leader resigns on returning from an outage, such as a restart or a pause.
         other_claimants = [
             other for other, term in self._claimed_terms.items() if term and other not in self._unresponsive_nodes
         ]

@@ -87,9 +87,9 @@ class LocalBackend(ClusterBackend):
     def create_data_folder(self, node: str) -> Path:
         """Creates the node's data folder, which is normally inside the run's results folder.
 
-        Some stores switch from root to another user, who may have no access to the results folder. In that case the
-        data folder is created in a temporary folder, with a symlink from the usual place. The data is moved to the
-        usual place when the run ends.
+        Some stores switch from root to another user, who may have no access to the results folder. If the store might
+        do that, the data folder is created in a temporary folder, with a symlink from the usual place. The data is
+        moved to the usual place when the run ends.
         """
         if not self._needs_temporary_data_folder():
             return super().create_data_folder(node)
@@ -168,8 +168,8 @@ def open_local_cluster(
         reports,
         say,
         needs_sync_tracking=any_fault_needs_fsync_interception(families),
-        # Any third-party store may switch from root to another user, but the built-in store never does. Only the
-        # built-in store has the capability `events`, so that capability identifies it.
+        # A third-party store may switch from root to another user, but the built-in store never does. The built-in
+        # store is recognized by `events`, because no other store writes event files.
         nodes_may_drop_root=not adapter.capabilities.events,
     )
     return RealCluster(node_ids, adapter, backend, reports, workers, first_start)

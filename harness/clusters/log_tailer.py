@@ -58,8 +58,8 @@ class LogTailer:
         # Log files are also looked for in the nodes' data folders. This is skipped for the built-in store, whose data
         # folder holds its Raft log and no text logs.
         self._log_sizes = LogSizeRecorder([node.folder for node in self._nodes], reports.now, with_data=not event_files)
-        # Log lines are timed from the cluster's start, but the HTML report counts time from the run's start, which is
-        # later. This event is stored with both times, so that the HTML report can compute the offset.
+        # Log lines are timed from the cluster's start, but the HTML report counts time from the run's start. To let the
+        # report convert between the two clocks, a marker event is recorded with its time on both.
         now_ns = reports.now()
         reports.add(NodeEvent(node="", kind=LOG_TIMES_START_EVENT, at=now_ns, fields={"clock": now_ns}))
         self._decoder = msgspec.json.Decoder(dict[str, Any])

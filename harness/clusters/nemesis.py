@@ -43,7 +43,7 @@ class Nemesis:
         on_error: Callable[[BaseException], None],
         time_scale: float = 1.0,
     ) -> None:
-        """Creates the nemesis. `on_error` receives any bug of the harness that ends a fault's thread."""
+        """Creates the nemesis. `on_error` is called if a fault's thread dies from an unexpected exception."""
         self._context = context
         self._on_progress = on_progress
         self._on_error = on_error
@@ -122,8 +122,8 @@ class Nemesis:
         if FAULT_TYPES[fault.family].targets_nodes:
             candidates = list(members)
             if can_target:
-                # Nodes that are up are preferred as targets. If there are none, any node will do, since it will come
-                # back up.
+                # The fault prefers to target nodes that are up. If all nodes are down, it may target any node, because
+                # that node will come back up.
                 candidates = available_nodes or ordered_nodes
             target_nodes = resolve_targets(fault, leader, candidates)
             lifecycle.resolved["nodes"] = list(target_nodes)

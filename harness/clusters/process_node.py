@@ -185,6 +185,6 @@ class ChildProcessStarter:
     def close(self) -> None:
         """Kills all remaining child processes. It is safe to call this method twice.
 
-        It does so by ending the thread that started them, because the children use PR_SET_PDEATHSIG.
+        The children use PR_SET_PDEATHSIG, so the kernel kills them when this method ends the thread that started them.
         """
         self._spawn_thread.shutdown()

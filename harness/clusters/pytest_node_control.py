@@ -27,10 +27,10 @@ CRASH_POINT_TIMEOUT_SECONDS = 20.0
 # reported by its effect, as "create" or "truncate".
 # Plain writes are not intercepted, because that would slow down every request.
 CALL_KINDS = {signature.kind for signature in SYSCALL_SIGNATURES.values()} - {"open", WRITE_CALL}
-# A breakpoint (trap) that never pauses the node, because no system call has an empty name. It is still useful, because
-# a node's file system calls are recorded while any breakpoint is set.
+# With this setting, a node's file system calls are recorded, but the node is never paused. It asks for a pause at a
+# call with an empty name, and no such call exists.
 RECORD_ONLY_TRAP = TrapSpec(TrapMode.BEFORE, only="")
-# Once a test has injected an I/O error, the node is allowed to exit. This text labels that permission.
+# A node is allowed to exit after a test has injected an I/O error. This text is recorded as the reason.
 FAILED_CALL_EXCUSE = "a call that the test has failed"
 
 
@@ -169,8 +169,7 @@ class NodeControl:
     def start(self) -> None:
         """Starts the node if it is down, and waits until it accepts connections.
 
-        The wait also ends if the node is paused during its start-up, at a file system call that was passed to `hold`.
-        Raises `ClusterError` if neither happens in time.
+        Returns early if `hold` pauses the node during its start-up. Raises `ClusterError` on a timeout.
         """
         __tracebackhide__ = True
         node, process = self._node, self._node.process
@@ -288,7 +287,7 @@ class Hold:
 
 
 def _build_hold_trap(before: str | None, after: str | None) -> TrapSpec:
-    """Converts the arguments of `NodeControl.hold` into the condition that stops the node. Raises `UsageError`."""
+    """Returns at which system call to pause a node, given the arguments of `NodeControl.hold`. Raises `UsageError`."""
     point = before or after
     if not isinstance(point, str) or (before and after):
         raise UsageError('hold() takes either before or after, as in hold(before="sync wal/*.wal")')

@@ -69,7 +69,8 @@ ADAPTER_BEGIN_TIMEOUT_SECONDS = 60.0
 
 # After SIGTERM, nodes have this much time to stop before they are killed.
 STOP_GRACE_SECONDS = 1.0
-# At shutdown, once a majority of the nodes has exited, the others are killed after this shorter wait.
+# At shutdown, once a majority of the nodes has exited, the remaining nodes get only this much time before they are
+# killed.
 STRAGGLER_GRACE_SECONDS = 0.15
 STOP_POLL_SECONDS = 0.01
 
@@ -84,7 +85,10 @@ LOAD_IDLE_AFTER_NS = 2 * SECOND
 
 
 class RealCluster:
-    """Implements `Cluster` for real nodes. Several threads produce reports, and `poll` returns them in order."""
+    """Implements `Cluster` for real nodes.
+
+    Several threads collect events, such as responses and elections. `poll` returns these events in order.
+    """
 
     timing = REAL_TIME
 
@@ -330,8 +334,8 @@ class RealCluster:
         """Does the set-up that these fault types need before the first client operation. Raises `ClusterError`."""
         steps = self.nemesis.preparation_steps(fault_types)
         if steps and self._must_poll_for_leader:
-            # The set-up needs the nodes' data files. A node may open its port before it has created them, so this waits
-            # until each node has responded to a request.
+            # Some faults need the nodes' data files in order to prepare. A node may open its port before it creates
+            # these files, so wait until each node has responded to a request.
             for role in self.topology.roles_with_leader:
                 timeout_seconds = FIRST_RESPONSE_TIMEOUT_SECONDS * self._timeout_scale
                 self._leader_trackers[role.name].await_responses(role.nodes, timeout_seconds)

@@ -255,8 +255,8 @@ def _check_and_write_report(file: Path, settings: CheckSettings, out: Path) -> _
     from splitbrain.harness.runner.import_external_history import import_history, write_imported_report
 
     with _add_file_name_to_errors(file, settings):
-        # The checker will get a converted copy of the history, which lacks anything that the parser skipped. So the
-        # original is parsed too, and the verdict can then mention the skipped parts. This is not done for a pipe, which
+        # The parser may skip parts of a history, and the verdict should say so. The converted copy that gets checked no
+        # longer shows what was skipped, so the original file is parsed here too. A pipe is not parsed here, because it
         # can be read only once.
         original: History | Verdict = History(())
         if file.is_file() or file.is_dir():
@@ -306,7 +306,7 @@ def _check_and_print_warnings(
 ) -> _FileCheckResult:
     """Checks one history, and shows the progress and any warnings.
 
-    If `history` is a converted copy of the user's file, pass that file as `original_file`. Messages then use the name
+    If `history` is only a converted copy, pass the user's own file as `original_file`. Messages then use the file name
     that the user knows.
     """
     file = original_file or history

@@ -145,7 +145,10 @@ class CheckSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def single_history_option(self) -> str | None:
-        """Returns an option that the user gave and that works only with a single history, such as "--witness"."""
+        """Returns "--witness", "--follow" or "--report" if the user gave that option, or else None.
+
+        These options work only with a single history.
+        """
         values = {"--witness": self.witness, "--follow": self.follow_idle_seconds, "--report": self.report_folder}
         return next((option for option, value in values.items() if value is not None), None)
 

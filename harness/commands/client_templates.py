@@ -1,4 +1,4 @@
-"""Writes the client program that `splitbrain new system --client LANGUAGE` creates, and the lines that declare it."""
+"""Implements `splitbrain new system --client LANGUAGE`: writes a client program, and makes the new adapter use it."""
 
 from __future__ import annotations
 

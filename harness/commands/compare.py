@@ -144,8 +144,8 @@ def run_cli_command(
         with_workloads(plan, split_comma_option(workload)), find_settings_given_by_user(context)
     )
     if rate is None:
-        # A rate of 0 makes each build's rate depend on its measured throughput. That measurement happens only if the
-        # builds first take turns to receive load. Otherwise, the fixed default rate is used.
+        # A rate of 0 means "choose the request rate from each build's measured throughput". Only some comparisons
+        # measure the throughput before the faults start. The others use the fixed default rate.
         rate = 0.0 if should_alternate_load_between_builds(plan) else DEFAULT_PLAN.rate
     spec = ComparisonSpec(
         plan=replace(plan, rate=rate),
@@ -163,7 +163,7 @@ def run_cli_command(
         _print_comparison(comparison)
     if skip_adapter_check:
         print_notice(ADAPTER_CHECK_SKIPPED_WARNING)
-    # An interrupted comparison is inconclusive, unless it has already shown that B is worse.
+    # An interrupted comparison is inconclusive, unless it has already shown that the tested build fails.
     if comparison.interrupted and comparison.outcome != Outcome.VIOLATION:
         raise typer.Exit(EXIT_STATUS[Outcome.INCONCLUSIVE])
     raise typer.Exit(EXIT_STATUS[comparison.outcome])

@@ -104,7 +104,7 @@ def _print_general_checks(checks: Sequence[DoctorCheck]) -> None:
 
 
 def _print_fault_checks(checks: Sequence[DoctorCheck]) -> None:
-    """Prints a table of fault types and clusters, and then the reason for each combination that does not work."""
+    """Prints a table of which faults work on which type of cluster, such as local or Docker, and why others do not."""
     cells = {(check.fault_type, check.cluster): _format_yes_or_no(check) for check in checks}
     clusters = list(dict.fromkeys(check.cluster for check in checks))
     table = Table("faults", *clusters, box=None, pad_edge=False, padding=(0, 3, 0, 0))

@@ -248,8 +248,8 @@ def _change_membership(client: Client, change: ChangeBody, nodes: list[str]) -> 
 
     Without that address, the other nodes could never reach the new member, and it would stay a learner forever.
     """
-    # The nodes that this client connects to (`nodes`) need no peer address. They may already know each other's
-    # addresses from their command lines, as they do when `splitbrain node` starts them.
+    # The nodes that this client connects to (`nodes`) are not checked for a missing address. They may have got each
+    # other's addresses on their command lines, as `splitbrain node` arranges.
     without_address = [node.id for node in (*change.voters, *change.learners) if not node.peer and node.id not in nodes]
     if without_address and (is_voter := _fetch_voter_flags(client, nodes)):
         for node_id in without_address:
@@ -270,7 +270,10 @@ def _change_membership(client: Client, change: ChangeBody, nodes: list[str]) -> 
 
 
 def _fetch_voter_flags(client: Client, nodes: list[str]) -> dict[str, bool]:
-    """Maps each member of the newest reported configuration to whether it votes. Returns {} if no node responds."""
+    """Returns a dict with True for each voter in the cluster, and False for each learner.
+
+    The newest configuration that any node reports is used. Returns {} if no node responds.
+    """
     configurations = []
     for node in nodes:
         with suppress(KvError):

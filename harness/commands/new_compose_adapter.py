@@ -91,7 +91,10 @@ def write_compose_adapter(compose_files: Sequence[Path], adapter_path: Path, cli
 
 
 def _describe_compose_project(given_files: Sequence[Path], adapter_path: Path) -> ComposeSkeleton:
-    """Resolves the Compose files, and guesses the adapter's declarations. Raises `UsageError` or `ClusterError`."""
+    """Reads the Compose files, and generates the adapter code that describes their services.
+
+    Details such as the client ports are guessed. Raises `UsageError` or `ClusterError`.
+    """
     files = _add_override_file([Path(os.path.abspath(file)) for file in given_files])  # noqa: PTH100 - Links stay.
     profiles = tuple(filter(None, os.environ.get("COMPOSE_PROFILES", "").split(",")))
     source = ComposeSource(files, profiles)

@@ -111,9 +111,9 @@ def _print_pages_and_commands(record: RunResult) -> None:
     if (visualiser := page.with_name(VISUALISER_FILE)).is_file():
         print_lines_with_label("visualiser", str(visualiser))
     print_lines_with_label("again", record.command)
-    # After a violation, suggest `replay`, which injects exactly the recorded faults again. This applies to simulated
-    # runs, and to real runs with `--faults chaos`. Repeating the command of a real chaos run would inject different
-    # faults, because chaos prefers faults that have not been tried yet.
+    # After a violation, suggest the `replay` command, which injects the recorded faults again. A simulated run always
+    # gets this hint. A real run gets it only with `--faults chaos`. That option prefers untried faults, so repeating
+    # the original command would inject different ones.
     if (record.cluster == "sim" or record.coverage) and record.outcome == Outcome.VIOLATION and record.run:
         print_lines_with_label("replay", shlex.join([PROGRAM, "replay", relative_to_cwd(Path(record.run))]))
 

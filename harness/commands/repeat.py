@@ -83,10 +83,11 @@ class Claim(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # The anomaly counts as reproduced if a run violates one of these rules.
     confirming_rules: tuple[str, ...] = msgspec.field(default=(), name="shows")
     max_runs: Annotated[int, msgspec.Meta(ge=1)] = msgspec.field(default=10, name="runs")
-    # If Splitbrain cannot test for this anomaly, this says why. The fields that describe a test are then empty.
+    # The reason why Splitbrain cannot test for the anomaly, or "" if it can. An untestable anomaly has no test
+    # settings.
     untestable_reason: str = msgspec.field(default="", name="untried")
-    # The store's settings (NAME=VALUE) under which the published analysis found the anomaly. The user's --set cannot
-    # override them, because a violation under other settings would not confirm the published one.
+    # The store settings (NAME=VALUE) that the original report, such as a Jepsen analysis, used to find the anomaly.
+    # `--set` cannot override them, because a violation under other settings would not confirm that report.
     required_settings: tuple[str, ...] = msgspec.field(default=(), name="requires")
 
     def __post_init__(self) -> None:
@@ -192,14 +193,14 @@ def _find_reason_to_skip_claim(claim: Claim, user_settings: list[str]) -> str | 
 
 
 def _require_installed_store(run_options: list[str]) -> None:
-    """Raises `ClusterError` if these options select a supported store that must be, but is not, installed locally."""
+    """Raises `ClusterError` if a run with these options needs a store that is not installed on this machine."""
     parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
     for name in ("--system", "--cluster"):
         parser.add_argument(name, nargs="?")  # A missing value is tolerated, because `splitbrain run` reports it.
     parser.add_argument("--set", action="append", default=[])
     given, _ = parser.parse_known_args(run_options)
-    # The check applies only to Splitbrain's own adapters with local processes. Containers and external clusters do not
-    # need the store to be installed on this machine.
+    # Look for an installed store only if one of Splitbrain's own adapters will run it as local processes. Containers
+    # and external clusters need nothing installed on this machine.
     if given.system not in SHIPPED_ADAPTERS or given.cluster not in {None, "local"}:
         return
     if not STORE_LOCATION_SETTINGS.isdisjoint(_index_settings_by_name(given.set)):

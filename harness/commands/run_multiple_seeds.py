@@ -35,8 +35,8 @@ def run_seeds_sequentially(
         elapsed_seconds = time.monotonic() - started
         if budget_seconds is not None and results and elapsed_seconds >= budget_seconds:
             break
-        # To save time, a passing run gets an HTML report only if it may be the last run within the time budget. The
-        # last run needs a report, because that report shows which faults all the runs together have tried.
+        # To save time, most passing runs get no HTML report. The last run needs one, because its report shows which
+        # faults all the runs together have tried. So a report is written whenever a run might turn out to be the last.
         expected_seconds = elapsed_seconds / len(results) if results else plan.seconds
         expected_end = elapsed_seconds + RUN_DURATION_MARGIN * expected_seconds
         may_be_last = budget_seconds is None or seed == seeds[-1] or expected_end >= budget_seconds

@@ -1,4 +1,7 @@
-"""Rejects `splitbrain selftest` in an installed package, which has no tests. In a clone, `./splitbrain` runs them."""
+"""Makes `splitbrain selftest` fail with an explanation, because an installed package contains no tests.
+
+In a git checkout, the script `./splitbrain` handles this command and runs the tests.
+"""
 
 from __future__ import annotations
 

@@ -118,8 +118,8 @@ def write_bug_report_and_exit(
     require_writable_results_dir(Path(out) if out else adapter_folder(plan))
     failed_run = obtain_failed_run(source, results, make_progress_reporter())
     if only_measure and not source.scenario_path.is_file():
-        # The list of operations is left out of the scenario, because the run's seed can generate it again. That works
-        # only because nothing is shrunk here.
+        # No operations are removed here, so the run's seed can generate the same list of operations again. The scenario
+        # therefore does not need to store that list.
         periods = (plan.baseline_ns, plan.faults_end_ns, plan.faults_end_ns)
         scenario = replace_scenario_fields(scenario, operations=None, periods=periods)
     scratch_folder = results.absolute() / f"shrink-{os.getpid()}"

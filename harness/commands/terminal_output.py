@@ -93,7 +93,10 @@ def print_client_errors(errors: Iterable[ClientError], outcome: Outcome) -> None
 
 
 def split_comma_option(text: str) -> tuple[str, ...]:
-    """Splits a comma-separated option. `none` means no names, and raises `UsageError` if it is combined with a name."""
+    """Splits an option value such as "kill,pause" into names. The value "none" gives an empty tuple.
+
+    Raises `UsageError` if "none" is combined with other names.
+    """
     names = tuple(name.strip() for name in text.split(",") if name.strip())
     if "none" not in names:
         return names

@@ -119,7 +119,7 @@ def find_campaign_folder(results: Path, name: str) -> Path:
     all_folders = [path.parent for path in results.glob(f"*/{METADATA_FILE}")]
     if name:
         # `results/NAME` is normally a symlink to the campaign's newest folder. The symlink is missing if a file or
-        # folder already had that name, so the newest folder is a candidate too.
+        # folder already had that name, so the newest folder is also looked up directly.
         latest = list_campaign_folders(results, name)[-1:] if results.is_dir() else []
         candidates = [path for path in (Path(name), results / name, *latest) if (path / METADATA_FILE).is_file()]
     else:
@@ -192,9 +192,9 @@ def _make_known_failure(group: GroupSummary, status: TriageStatus) -> KnownFailu
 
 
 def _update_group_status(group: GroupSummary, known: Sequence[KnownFailure]) -> GroupSummary:
-    """Returns a failure group with its status and note updated from the list of known failures."""
-    # A summary from an older release lists the group's builds and its symptoms (signatures), but not which build had
-    # which symptom. Every build is then assumed to have had all of them.
+    """Marks a group of similar failures as new or known, and adds the user's notes from the list of known failures."""
+    # Older releases did not record which build had which symptom. For their results, assume that every failing build
+    # had every symptom.
     build_signatures = group.build_signatures or list(itertools.product(group.builds, group.all_signatures))
     status, note = (
         classify_failure_as_new_or_known(known, build_signatures),

@@ -82,7 +82,8 @@ class RunMounts:
             root = self.locate(storage)
             for folder, _, names in os.walk(root):
                 for copy in (Path(folder, name) for name in names):
-                    # The comparison fails for a file that the run created. Such a file is kept.
+                    # A file that the run created has no original, so `filecmp.cmp` raises an error and the file is not
+                    # deleted.
                     with suppress(OSError):
                         if filecmp.cmp(copy, storage.original / copy.relative_to(root)):
                             copy.unlink()

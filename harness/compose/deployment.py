@@ -10,8 +10,8 @@ import msgspec
 from splitbrain.harness.compose.project_model import Project, Service
 from splitbrain.harness.compose.service_images import ServiceImage
 
-# To notice when a project has changed, Splitbrain hashes the sizes and times of the files that it mounts. At most this
-# many files per mounted folder are included, so that a huge folder does not slow this down.
+# Splitbrain detects changes to a Compose project partly from the sizes and mtimes of its mounted files. For speed, it
+# looks at no more than this many files in each mounted folder.
 MAX_DIGESTED_FILES_PER_MOUNT = 200
 
 
@@ -39,7 +39,7 @@ class Deployment(msgspec.Struct, frozen=True):
         return next(instance for instance in self.instances if instance.is_node and instance.name == name)
 
     def compute_digest(self) -> str:
-        """Returns a hash of the resolved file, the images, and the sizes and times of the mounted files."""
+        """Returns a hash of the Compose settings, the image ids, and the sizes and mtimes of the mounted files."""
         digest = hashlib.sha256(msgspec.json.encode(self.project, order="sorted"))
         for name, service in sorted(self.project.services.items()):
             digest.update(self.images[name].image.id.encode())

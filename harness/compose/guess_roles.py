@@ -75,9 +75,9 @@ def guess_dashboards(project: Project) -> list[str]:
 
 
 def guess_one_shots(project: Project) -> list[str]:
-    """Returns the services that probably run once and then exit, such as a database migration.
+    """Guesses which services run once and then exit, such as a database migration.
 
-    A service is left out if the Compose file already shows this, because another service waits for it to complete.
+    If another service waits for a service to complete, no guess is needed. Such a service is not returned.
     """
     awaited = project.find_awaited_one_shots()
     one_shots = []
@@ -128,8 +128,8 @@ def _guess_port(name: str, service: Service, image: ImageDefaults | None) -> tup
     """Returns the port at which a service probably serves its clients, and where that guess comes from."""
     command = " ".join((*(service.entrypoint or ()), *(service.command or ())))
     image_name = service.image.rpartition("/")[2].partition(":")[0]
-    # The service's name counts as a hint only if it is exactly a product's name, such as `redis` or `redis-1`. A
-    # service called `redis-worker` is probably not Redis.
+    # A service called `redis` or `redis-1` probably uses the Redis port. A service called `redis-worker` probably does
+    # not. So apart from a trailing number, the whole name must match the product's name.
     names = {MEMBER_NUMBER.sub("", name), "sentinel" if "sentinel" in name else ""}
     products = [product for product in CLIENT_PORTS_BY_PRODUCT if product in image_name or product in names]
     usual_ports = [CLIENT_PORTS_BY_PRODUCT[product] for product in products[:1]]
@@ -165,7 +165,7 @@ def _read_dockerfile(service: Service) -> str:
 
 
 def _is_cache_without_disk(service: Service) -> bool:
-    """Returns whether the service keeps its data only in memory, as Memcached does, or Redis without `appendonly`."""
+    """Returns whether the service is a cache that can lose writes in a crash: Memcached, or Redis without AOF."""
     words = " ".join((service.image, *(service.entrypoint or ()), *(service.command or ())))
     if "memcached" in words:
         return True

@@ -1,7 +1,8 @@
 """Assigns the host names by which the containers of a Compose project reach each other.
 
-The names are written into /etc/hosts, because Docker's DNS server stops resolving the name of a stopped container. With
-/etc/hosts, the name of a killed node still resolves, just like the name of a machine that is switched off.
+The names are written into /etc/hosts, because Docker's DNS server stops resolving the name of a stopped container. It
+would forward the query to the host's DNS servers instead. With /etc/hosts, the name of a killed node still resolves,
+just like the name of a machine that is switched off.
 """
 
 from __future__ import annotations
@@ -19,7 +20,10 @@ IPV4_ADDRESS = re.compile(r"(?<![\d.])\d{1,3}(?:\.\d{1,3}){3}(?!\.?\d)")
 
 
 def choose_hostname(deployment: Deployment, instance: Instance) -> str:
-    """Returns a container's host name: its `hostname` setting, or else a name derived from the service's name."""
+    """Returns a container's host name: its `hostname` setting, or else a name derived from the service's name.
+
+    Docker's own default would be a random name.
+    """
     if hostname := deployment.service_of(instance).hostname:
         return hostname
     name = instance.service

@@ -3,7 +3,7 @@
 Each run gets new volumes, and its own copy of each host path that a service may write to. The class `Storage` describes
 such a volume or copy.
 
-A writable volume that only one node uses goes into that node's data folder, where disk faults can damage it. Shared
+A writable volume that only one node uses goes into that node's data folder, where disk faults can damage it. All other
 volumes go into a temporary folder, so that a simulated power cut of one node cannot destroy another node's files. The
 same rules apply to the copies.
 """
@@ -65,8 +65,9 @@ def plan_mounts(deployment: Deployment) -> MountPlan:
     storages: dict[StorageKey, Storage] = {}
     for key, key_uses in uses.items():
         owner = _find_owner(key, key_uses)
-        # The folder is named after its path in the container, not after the volume. The same file then has the same
-        # path on all nodes of a cluster. This matters because crashes at system calls are tracked by file path.
+        # Each node's volume has a different name, so the folder is named after its mount point in the container
+        # instead. A file then has the same relative path on every node. This matters because crashes at system calls
+        # are tracked by file path.
         target = next(mount.target for instance, mount in key_uses if not owner or instance.name == owner)
         name = _choose_storage_name(target, {storage.name for storage in storages.values() if storage.owner == owner})
         storages[key] = Storage(name, owner, key if isinstance(key, Path) else None)
@@ -100,9 +101,10 @@ def _list_declared_mounts(deployment: Deployment, instance: Instance) -> list[Mo
 
 
 def _find_storage_key(mount: Mount, copied_paths: set[Path]) -> StorageKey | None:
-    """Returns the name of a mount's volume, or the host path that each run copies for this mount.
+    """Identifies the data behind a mount: returns a volume's name, or the host path that the run must copy.
 
-    Returns None for a host path that no service writes to, because such a path is mounted without being copied.
+    A run copies each host path that a service may write to, so that the user's files stay unchanged. For any other host
+    path, the result is None.
     """
     if mount.type == "volume":
         return mount.source

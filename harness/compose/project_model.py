@@ -66,7 +66,10 @@ class FileReference(msgspec.Struct, frozen=True):
 
 
 class FileDefinition(msgspec.Struct, frozen=True):
-    """A config or a secret: a file, the value of a variable, or a text."""
+    """An entry under `configs` or `secrets` in a Compose file.
+
+    Its content comes from a file, from an environment variable, or from text in the Compose file itself.
+    """
 
     file: str = ""
     environment: str = ""

@@ -35,7 +35,10 @@ def try_mount_hosts_file(hosts_file: Path) -> bool:
 
 
 def patch_python_resolver(hosts_file: Path) -> None:
-    """Patches `socket.getaddrinfo` and `socket.gethostbyname` so that they look up names in `hosts_file` first."""
+    """Patches `socket.getaddrinfo` and `socket.gethostbyname` so that they look up names in `hosts_file` first.
+
+    If the file has several addresses for a name, the first one is used.
+    """
     addresses: dict[str, str] = {}
     for line in hosts_file.read_text(encoding="utf-8", errors="replace").splitlines():
         fields = line.partition("#")[0].split()

@@ -53,7 +53,7 @@ class ServiceTranslator:
     def __init__(
         self, deployment: Deployment, addresses: Mapping[Instance, str], other_hosts: Mapping[str, str]
     ) -> None:
-        """`other_hosts` holds extra /etc/hosts entries for the clients, so that reverse lookups work without DNS."""
+        """`other_hosts` has the clients' names and addresses, so that a server can look up a client without DNS."""
         self.addresses = addresses
         self.hosts_entries = list_hosts_entries(deployment, addresses)
         self._deployment = deployment

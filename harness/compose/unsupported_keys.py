@@ -77,8 +77,8 @@ def find_unsupported_keys(document: Mapping[str, Any], project: Project) -> Unsu
 
 def _list_unapplied_keys(definition: Mapping[str, Any], service: Service) -> set[str]:
     keys = set(_find_missing_keys(definition, msgspec.to_builtins(service), ""))
-    # A few ignored keys, such as `ports`, are added by hand, because `_find_missing_keys` would not list them. The user
-    # is later told that these keys are ignored.
+    # `_find_missing_keys` misses a few keys that Splitbrain ignores, such as `ports`. They are added to `keys` here, so
+    # that the user is told about them too.
     keys = {key for key in keys if not key.startswith("ports.")}
     if service.ports:
         keys.add("ports")
@@ -95,7 +95,7 @@ def _find_missing_keys(given: Any, supported: Any, path: str) -> Iterator[str]:
             yield from _find_missing_keys(given_item, supported_item, path)
     elif isinstance(given, dict) and path in MAPPINGS_BY_NAME:
         for name, settings in given.items():
-            # `name` is missing from `supported` if it is a dependency on a service that is not part of the test.
+            # Skip `depends_on` entries for services that are not part of the test. `supported` does not have them.
             if isinstance(settings, dict) and name in supported:
                 yield from (f"{path}.{key}" for key in _find_missing_keys(settings, supported[name], ""))
     elif isinstance(given, dict):
@@ -158,7 +158,7 @@ def _describe_replaced_resources(document: Mapping[str, Any], project: Project) 
 
 
 def _list_settings(definition: Mapping[str, Any] | None) -> list[str]:
-    """Returns the keys in which a network or a volume differs from the default."""
+    """Returns the names of the non-default settings of a Compose network or volume."""
     return [
         key
         for key, value in (definition or {}).items()

@@ -56,8 +56,8 @@ DEFAULT_WORKLOAD_GROUPS = (
 )
 WORKLOADS_WITH_DELETES = ("kv", "strings")
 DEFAULT_FAULTS_FOR_VOLATILE_STORES = ("partition", "pause")
-# In a store with roles, a request passes through several programs that share this machine. The usual default load can
-# overload them so badly that almost every request times out, and such a run tests nothing.
+# A store with several kinds of node (roles) gets a lower default load. Each request passes through several programs on
+# this one machine. The usual load could make almost every request time out, and the run would then test nothing.
 DEFAULT_RATE_WITH_ROLES = 60.0
 MIN_CLIENTS_WITH_ROLES = 12
 CLIENTS_PER_NODE_WITH_ROLES = 3
@@ -163,7 +163,7 @@ def _choose_default_faults(
 
 
 def _require_faults_fit_nodes(plan: Plan, faults: Sequence[str], capabilities: AdapterCapabilities) -> None:
-    """Raises `UsageError` if a fault names a role or node that does not exist, or is impossible with these roles."""
+    """Raises `UsageError` if a fault targets nodes that this store does not have, or that the fault cannot affect."""
     if plan.schedule:
         _require_schedule_fits_nodes(plan)
         return
@@ -242,10 +242,11 @@ def _exclude_power_cuts_from_chaos(
     """
     if capabilities.survives_power_cuts:
         return faults
-    # The `disk` fault (I/O errors) is treated like a power cut, because it too discards the node's unsynced writes.
+    # The `disk` fault (I/O errors) is excluded along with power cuts, because its last step discards the node's
+    # unsynced writes.
     descriptions = {POWER.name: "power cuts", DISK.name: "failing disks"}
-    # A fault for specific nodes, such as `power:n2`, does not count as a request for power cuts on all nodes. So its
-    # type is still excluded. The fault on n2 runs despite that exclusion.
+    # Power cuts are off by default for this store, but the user can turn them on by naming `power`. Naming `power:n2`
+    # cuts the power of n2 only, and must not turn on random power cuts for the other nodes.
     unaimed_names = [name for name in faults if not is_aimed(name, topology)]
     named_types = {parse_fault_type_from_name(name.removeprefix("-")) for name in unaimed_names}
     excluded_types = [fault_type for fault_type in descriptions if fault_type not in named_types]
@@ -265,7 +266,7 @@ def _expand_compound_faults(plan: Plan, faults: tuple[str, ...], capabilities: A
             f"the adapter of {plan.system} has no method `is_leader`, which {join_with_and(names)} faults need"
         )
     if plan.roles:
-        return faults  # With roles, the suitable multi-step faults are chosen later, for each role.
+        return faults  # If the store has several kinds of node, suitable faults are chosen later for each kind.
     unsuitable_types = _list_unsuitable_fault_types(plan.cluster, capabilities)
     return expand_to_possible_compound_faults(
         faults, unsuitable_types, node_count=plan.nodes, has_leader=capabilities.has_leader
@@ -301,7 +302,7 @@ def _require_adapter_supports_fault(plan: Plan, name: str, capabilities: Adapter
 
 
 def _required_adapter_methods(fault_type: str, cluster: str) -> frozenset[str] | None:
-    """Returns the adapter methods that a fault type needs, or None if this kind of cluster cannot have it at all."""
+    """Returns the adapter methods that a fault type needs, or None if this type of cluster never supports the fault."""
     implementation = FAULT_TYPES[fault_type].real
     if implementation is None:
         return frozenset()

@@ -44,6 +44,6 @@ def _may_come_from_adapter(name: str) -> bool:
         return False
     if name not in WORKLOADS:
         return True
-    # If the name came from an adapter, it must be loaded again. In a campaign, it may have come from a different
-    # adapter that an earlier run used.
+    # A workload that an adapter has defined must be loaded again. An earlier run in this process may have used another
+    # adapter, whose workload has the same name.
     return is_from_adapter(name)

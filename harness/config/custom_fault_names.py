@@ -28,7 +28,7 @@ def may_be_custom_fault(fault_type: str, system: str) -> bool:
 
 
 def validate_custom_fault_names(system: str, declared_names: Collection[str], fault_names: Iterable[str]) -> None:
-    """Checks the names of an adapter's custom faults, and that it defines all those in `fault_names`.
+    """Checks that an adapter's custom faults have valid names, and that every fault in `fault_names` exists.
 
     Raises:
         UsageError: A declared name is malformed or taken, or a requested fault is unknown.

@@ -87,7 +87,7 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     build: str = DEFAULT_BUILD
     # The adapter settings that the user has changed, each as NAME=VALUE.
     options: tuple[str, ...] = ()
-    # A second build of the store. Version faults switch nodes to this build.
+    # A second build of the store. The `version` fault upgrades or downgrades nodes to this build.
     other_build: str = ""
     # The store under test: a name from `harness/adapters/catalog.py`, or the path of an adapter.
     system: str = "splitbrain"
@@ -102,26 +102,29 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     recovery_seconds: float = 20.0
     # The checker's time budget. If the run lasts longer than this, the budget is the length of the run.
     check_seconds: float = 120.0
-    # In the simulator with `--faults chaos`, this many consecutive seeds count as one run.
+    # The number of consecutive seeds that are simulated as one batch. A value above 1 requires the simulator and
+    # `--faults chaos`.
     block: int = 1
     # The fields that the user has set, even if to their defaults. Splitbrain never overrides their values.
     explicit_fields: tuple[str, ...] = msgspec.field(default=(), name="given")
-    # How the simulator generates random faults (see `random_sim_run.py`). If it is empty, the seed decides.
+    # The simulator's strategy for generating random faults, such as "storm" (see `random_sim_run.py`). With "", a
+    # strategy is chosen at random.
     strategy: str = ""
     # Whether the history is checked during the run, so that the first violation ends the run.
     stop_at_violation: bool = False
     skip_adapter_check: bool = False
-    # When two builds are compared side by side, this says which of the two this run tests: "a" or "b".
+    # When two builds are compared side by side, this says which of the two this run tests: "a" or "b". Both runs use
+    # the same seed.
     side: str = ""
     # When two builds are compared, they take turns to receive load. This is the length of a turn.
     turn_ms: int = COMPARISON_TURNS_MS[0]
     # The HOST:PORT of each node of an external cluster.
     at: tuple[str, ...] = ()
-    # The hosts that the user allows Splitbrain to disrupt. Every host in `at` must be listed here too.
+    # The hosts that the user allows Splitbrain to disrupt. All hosts of an external cluster must be listed here.
     i_own: tuple[str, ...] = ()
     # The consistency model against which the history is checked.
     promises: str = "linearizable"
-    # How many times more slowly than the built-in store the tested store reacts to faults.
+    # How slowly the store reacts to faults. For example, 2.0 means that it takes twice as long as the built-in store.
     time_scale: float = msgspec.field(default=1.0, name="tempo")
     has_leader: bool = msgspec.field(default=True, name="led")
     # The original workloads, if Splitbrain has changed `workloads` to suit the store.
@@ -134,14 +137,16 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     schedule: str = ""
     # A fixed list of faults to inject, instead of faults that are generated from the seed.
     scheduled_faults: tuple[Fault, ...] = msgspec.field(default=(), name="planned")
-    # The adapter settings that `--faults chaos` has chosen, each as NAME=VALUE. `target_name` does not show them.
+    # The store settings that `--faults chaos` has chosen at random, each as NAME=VALUE. Unlike the user's own settings,
+    # they are not part of the store's display name (`target_name`).
     varied_options: tuple[str, ...] = ()
-    # The number of nodes for each role, as ROLE=COUNT, where the user has changed it.
+    # The node counts that the user has given for individual kinds of node, such as "app=3".
     role_counts: tuple[str, ...] = ()
-    # The adapter's roles with their nodes, if it declares roles. `nodes` is then the total over all roles.
+    # The kinds of node (roles) that the store has, such as "app" and "db", each with the names of its nodes. This is
+    # empty unless the adapter declares roles. `nodes` counts the nodes of all roles.
     roles: tuple[RoleLayout, ...] = ()
-    # A store with roles has its own defaults for `nodes`, `rate` and `concurrency`. This lists the fields that got
-    # those defaults, because the user did not set them.
+    # A store with several kinds of node has different defaults for `nodes`, `rate` and `concurrency`. This field says
+    # which of the three the user has left at those defaults.
     fields_set_by_roles: tuple[str, ...] = ()
     # The names of the faults that the adapter defines.
     custom_faults: tuple[str, ...] = ()
@@ -260,8 +265,8 @@ def mark_explicit_fields(plan: Plan, fields_set_by_user: Collection[str]) -> Pla
     changeable = list(FIELDS_DRAWN_BY_CHAOS) if CHAOS in plan.faults else []
     if plan.system != BUILTIN and CHAOS not in plan.faults:
         changeable.append("faults")
-        # If the store has roles, these fields get different defaults later. A value that differs from the usual default
-        # must come from the user, and is kept anyway. So a field needs marking only if it equals that default.
+        # The adapter may later replace the default number of nodes, rate and concurrency. If the user has explicitly
+        # asked for a default value, that request must be recorded here. Any other value is obviously the user's choice.
         changeable += [name for name in FIELDS_SET_BY_ROLES if getattr(plan, name) == getattr(Plan(), name)]
     changeable.append("promises")
     if plan.system != BUILTIN or CHAOS in plan.faults:

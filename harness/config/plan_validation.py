@@ -141,8 +141,8 @@ def _validate_named_faults(plan: Plan) -> None:
                 _validate_aimed_fault(plan, name)
             continue
         require_known_name("fault", name, (*suggestions, *FAULT_NAMES_BY_KIND), suggestions)
-        # The name is a fault variant without its type. An unambiguous one, such as `isolate-leader`, has already been
-        # expanded to its full name. So this variant must belong to several fault types.
+        # A short name such as `isolate-leader` has already been expanded if only one fault type has it. So a short name
+        # that is still left here is ambiguous.
         if name not in SCHEDULABLE_TYPES:
             choices = " or ".join(FAULT_NAMES_BY_KIND[name])
             raise UsageError(f"several fault types have the kind {name!r}; choose {choices}")

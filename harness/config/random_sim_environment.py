@@ -25,12 +25,13 @@ from splitbrain.raftnode.messages import Limits
 # must tolerate, in parts per million. The key 0 turns lease reads off.
 LEASE_DRIFT_WEIGHTS = {0: 0.8, 110_000: 0.1, 600_000: 0.1}
 COMPACTION_PROBABILITY = 0.5
-# A simulated disk has occasional slow syncs during the whole run. This limits their mean duration. If they were much
-# slower, even a correct cluster could fail the liveness check at the end of the run.
+# The upper limit for the mean duration of a simulated disk's occasional slow syncs. These syncs occur throughout a run,
+# so longer ones could make even a correct cluster fail the final liveness check. Only temporary faults may cause longer
+# syncs.
 MAX_MEAN_LATE_SYNC_NS = 200 * MILLISECOND
-# These probabilities apply to each node in runs where nodes may have different Raft settings. The first is the chance
-# that the node keeps the cluster's settings. The second is the chance that its own settings turn off pre-vote and
-# leader stickiness, so that it can disrupt a working leader.
+# In some runs, the nodes may have different Raft settings. Each node then keeps the cluster's settings with the first
+# probability, and otherwise gets its own. With the second probability, its own settings turn off Raft's protections
+# against needless elections (pre-vote and leader stickiness).
 SHARED_LIMITS_PROBABILITY = 0.3
 DISRUPTIVE_NODE_PROBABILITY = 0.2
 
@@ -59,8 +60,8 @@ def draw_random_environment(rng: Random) -> Conditions:
 def draw_node_raft_settings(rng: Random, cluster_limits: Limits, *, has_membership_changes: bool) -> Limits:
     """Returns random Raft settings for one node, in a cluster whose nodes may have different settings.
 
-    Some nodes run without pre-vote and leader stickiness. That never happens if the membership changes, because a
-    removed node would then disrupt the cluster forever.
+    The settings may turn off pre-vote and leader stickiness, which prevent needless elections. Both stay on in a run
+    with membership changes, because a removed node would otherwise disrupt the cluster forever.
     """
     limits = _draw_limits(rng)
     if has_low_snapshot_threshold(cluster_limits):

@@ -9,6 +9,8 @@ The seed first selects one of three strategies:
 A correct Raft implementation must survive all of these runs. A fourth strategy, "lying-disk", loses data on purpose to
 test the checks, and runs only on request.
 
+Raft settings that a planted bug needs take precedence over the random ones.
+
 Do not change the order of the random draws in this module, because that would change the run of every seed.
 """
 
@@ -48,7 +50,8 @@ from splitbrain.harness.util.units import MILLISECOND
 TRANSFER_EVENT = "transfer-begun"
 SNAPSHOT_EVENTS = ("snapshot-begun", "snapshot-taken", "snapshot-installed")
 
-# If a run is generated with one of these strategies, it may also get optional features, such as membership changes.
+# Random runs are generated in several ways, called strategies. Only these two may add optional features to a run, such
+# as membership changes.
 STRATEGIES_WITH_EXTRAS = ("storm", "swarm")
 MEMBERSHIP_CHANGE_PROBABILITY = 0.25
 SMALL_APPLY_BATCH_PROBABILITY = 0.25
@@ -150,8 +153,8 @@ def _draw_storm_run(rng: Random, overrides: ChaosOverrides) -> ChaosConfig:
     events = [event for event in TRIGGER_EVENT_STRIDES if event not in {"configured", *SNAPSHOT_EVENTS}]
     if rng.random() < STORM_TRANSFER_PROBABILITY and node_count > 1:
         faults += draw_timed_faults(rng, node_ids, seconds, ("transfer",), rng.uniform(0.5, 3.0))
-        # Faults are triggered by an event that is picked at random from `events`. The start of a leadership transfer is
-        # added three more times, so that it is picked more often.
+        # The event that triggers a series of faults is picked at random from `events`. Three extra copies of
+        # "transfer-begun" make faults during a leadership transfer more likely.
         events += [TRANSFER_EVENT] * 3
     else:
         events.remove(TRANSFER_EVENT)
@@ -173,8 +176,8 @@ def _draw_storm_run(rng: Random, overrides: ChaosOverrides) -> ChaosConfig:
     )
 
 
-# One type of fault can hide the bugs that another would expose, so leaving some types out finds more bugs. See Groce et
-# al., "Swarm testing", 2012.
+# Each run enables only a random subset of the fault types. This finds more bugs than enabling all types, because one
+# type can hide the bugs that another would expose. See Groce et al., "Swarm testing", 2012.
 def _draw_swarm_run(rng: Random, overrides: ChaosOverrides) -> ChaosConfig:
     node_count = overrides.get("nodes", rng.choice((1, 2, 3, 3, 3, 4, 5, 5, 5, 6, 7, 9)))
     seconds = overrides.get("seconds", rng.uniform(6.0, 15.0))
@@ -237,13 +240,10 @@ _STRATEGY_FUNCTIONS: dict[str, Callable[[Random, ChaosOverrides], ChaosConfig]] 
 
 
 def _add_membership_changes(rng: Random, chaos: ChaosConfig) -> ChaosConfig:
-    """Adds membership changes to a run. May also add faults that start right after a membership change.
-
-    A node that is removed from the cluster keeps running, and could disrupt the cluster forever (Raft thesis, 4.2.3).
-    To prevent that, pre-vote and leader stickiness are turned on. Bit rot faults are removed, because they take a node
-    down permanently, and a smaller cluster may need that node.
-    """
+    """Adds membership changes to a run. May also add faults that start right after a membership change."""
     node_ids = _make_node_ids(chaos.nodes)
+    # Bit rot faults are dropped. They can take a node down for good, and a cluster that has shrunk may need that node
+    # for its majority.
     faults = [fault for fault in chaos.faults if fault.family != "rot"]
     faults += draw_timed_faults(rng, node_ids, chaos.seconds, (MEMBERS.name,), rng.uniform(0.5, 3.0))
     if rng.random() < 0.5:
@@ -251,6 +251,8 @@ def _add_membership_changes(rng: Random, chaos: ChaosConfig) -> ChaosConfig:
     if rng.random() < 0.3:
         all_events = list(TRIGGER_EVENT_STRIDES)
         faults += draw_event_triggered_faults(rng, "moving", node_ids, chaos.seconds, all_events, MEMBERS.name)
+    # A removed node keeps running, and could disrupt the cluster with elections forever. Pre-vote and leader stickiness
+    # prevent that (Raft thesis, 4.2.3).
     chaos = _replace_limits(chaos, pre_vote=True, sticky=True)
     founder_count = rng.choice((0, rng.randint(1, chaos.nodes)))
     chaos = _replace_conditions(chaos, founders=founder_count, host=replace(chaos.conditions.host, incarnations=True))
@@ -261,9 +263,10 @@ def _add_membership_changes(rng: Random, chaos: ChaosConfig) -> ChaosConfig:
 
 
 def _add_snapshot_faults(rng: Random, chaos: ChaosConfig) -> ChaosConfig:
-    """Adds faults that test snapshots, such as isolating a node until it needs a snapshot to catch up.
+    """Adds faults that test snapshots. Each of two kinds is added with some probability.
 
-    Other faults start right after a node has taken or installed a snapshot.
+    One kind isolates a node until it needs a snapshot to catch up. The other kind starts right after a node takes or
+    installs a snapshot.
     """
     node_ids = _make_node_ids(chaos.nodes)
     faults = list(chaos.faults)

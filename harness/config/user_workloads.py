@@ -24,8 +24,8 @@ from splitbrain.harness.config.import_workload_file import (
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.workload import Workload
 
-# A user's workload may have one of these names, and then replaces the built-in workload of that name. This keeps user
-# files working that were written before the built-in workload existed.
+# A user's workload may replace a built-in workload with one of these names. Users may have chosen such a name before
+# the built-in workload existed, and their files must keep working.
 REPLACEABLE_BUILT_IN_WORKLOADS = frozenset({"watch"})
 
 _source_files_by_workload: dict[str, str] = {}
@@ -108,8 +108,8 @@ def _validate_user_workload(workload: Workload, path: Path, file: str) -> None:
     if source is None:
         may_replace = workload.name in REPLACEABLE_BUILT_IN_WORKLOADS
     else:
-        # A workload name may be registered again if an adapter is involved. In a campaign, several adapters may use the
-        # same name, and each run registers the workloads of its own adapter.
+        # Two files may define the same workload name if one of the files is an adapter. Several adapters can be tested
+        # in one process, and each run registers its own adapter's workloads again.
         may_replace = source == str(path) or bool({source, str(path)} & _adapter_files)
     if workload.name in WORKLOADS and not may_replace:
         raise UserWorkloadError(f"{file} has a workload {workload.name!r}, but that name is taken: choose another one")
@@ -121,7 +121,10 @@ def _validate_user_workload(workload: Workload, path: Path, file: str) -> None:
 
 
 def _sample_operation_kinds(workload: Workload) -> set[str]:
-    """Returns the operation names, such as "read", that occur in the workload's first operation and its final reads."""
+    """Returns a sample of the workload's operation types, such as "read".
+
+    The sample has the type of the first generated operation, and the type that the final reads use.
+    """
     # An exception in the user's generator is ignored here, because the run reports it with its file and line.
     with contextlib.suppress(Exception):
         first_operation = workload.make(1).next_op(0, 1)

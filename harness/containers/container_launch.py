@@ -53,7 +53,7 @@ def build_container_launch(
         run_as: The user who runs `command`. If this is set, the container itself must start as root.
         data_folders: Folders in the container whose owner is changed to `run_as`.
         disk_socket_folder: A folder from `DiskDaemonClient.create_launcher_folder`. If this is set, the program's file
-        system calls are intercepted.
+            system calls are intercepted.
 
     Raises:
         ClusterError: The host's Python, which runs the launcher, cannot be copied.

@@ -79,7 +79,7 @@ def build_rootfs(packages: Sequence[str], work_folder: Path, report_progress: Ca
 
 
 def _fetch_deb_files(packages: Sequence[str], work_folder: Path, report_progress: Callable[[str], None]) -> list[Path]:
-    """Downloads packages. If the machine's package lists are missing or stale, fetches private lists and retries."""
+    """Downloads Debian packages. If that fails, fetches new package lists into `work_folder` and tries again."""
     private_lists_folder = work_folder / "lists"
     (private_lists_folder / "partial").mkdir(parents=True)
     (work_folder / "packages").mkdir()
@@ -109,7 +109,8 @@ def _download_with_dependencies(packages: Sequence[str], apt_options: Sequence[s
         # libraries do. So try again without pretending.
         status_file.write_text("", encoding="utf-8")
         simulation = _run_apt(apt_options, simulate_install, work_folder)
-    # Remove the made-up "installed" entries from dpkg's status file, so that apt downloads only real versions.
+    # The status file may still pretend that some packages are installed. It is emptied, so that apt does not try to
+    # download those made-up versions.
     status_file.write_text("", encoding="utf-8")
     needed_packages = [line.split()[1] for line in simulation.splitlines() if line.startswith("Inst ")]
     _run_apt(apt_options, ["download", "-qq", *needed_packages], work_folder / "packages")

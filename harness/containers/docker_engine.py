@@ -57,7 +57,7 @@ class DockerNetwork(msgspec.Struct, frozen=True):
     interface: str
 
     def address(self, last_octet: int) -> str:
-        """Returns the address of the subnet that ends in `last_octet`."""
+        """Returns an IP address in this network. For example, `last_octet` 5 in 10.1.2.0/24 gives "10.1.2.5"."""
         return str(ipaddress.IPv4Network(self.subnet)[last_octet])
 
 

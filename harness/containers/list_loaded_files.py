@@ -39,7 +39,8 @@ def main(folder: str, *module_names: str) -> None:
     sys.path.insert(0, folder)
     for name in module_names:
         __import__(name)
-    # This call imports a module that `os.execvpe` needs later. Without it, that module would be missing from the list.
+    # `os.execvpe` imports a module on its first use. This call triggers the same import now, so that the module is
+    # listed among the loaded files.
     os.get_exec_path()
     files_by_module = {}
     for name, module in sys.modules.items():

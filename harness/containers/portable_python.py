@@ -88,7 +88,8 @@ def _copy_python(modules: Sequence[ModuleType], folder: Path, sources_folder: Pa
         _copy_file(library, folder / LIBRARIES / library.name)
     for name, file in loaded.files_by_module.items():
         _copy_module(name, Path(file), folder / MODULES)
-    # This file replaces Python's search for its standard library; see `sys.path` initialization in Python's manual.
+    # A `._pth` file sets `sys.path`, so that Python does not search for its standard library. See "The initialization
+    # of the sys.path module search path" in Python's manual.
     (folder / f"{INTERPRETER}._pth").write_text(f"../{MODULES}\n", encoding="ascii")
     # All users get access to the files, regardless of the umask, because a container may run as any user.
     for path in (folder, *folder.rglob("*")):

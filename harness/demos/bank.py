@@ -1,7 +1,7 @@
 """Simulates two clients that withdraw money from one bank account at the same time, through different replicas.
 
 The account holds 100. Client A withdraws 70, and client B withdraws 50. If each replica checked only its own copy of
-the balance, both clients would be paid. The demo derives its explanation from the committed log and the history.
+the balance, both clients would be paid. The demo then explains what happened, based on the Raft log and the history.
 """
 
 from __future__ import annotations
@@ -32,7 +32,8 @@ SHARED_ACCOUNT = ACCOUNTS[0]
 WITHDRAWALS = {"A": (ACCOUNTS[1], 70), "B": (ACCOUNTS[2], 50)}
 # The nodes to which client A and client B send their withdrawals.
 CLIENT_NODES = ("n1", "n2")
-# Neither client may talk to the leader directly, or its withdrawal would always win the race.
+# The demo's two clients use n1 and n2, so n3 must be the leader. A client that talked to the leader directly would
+# always get its withdrawal committed first.
 REQUIRED_LEADER = "n3"
 # The bug shows only if both withdrawals check the balance before either one is committed. Slow disks delay the commits
 # long enough for that.

@@ -47,8 +47,8 @@ class DamageRequest(msgspec.Struct, frozen=True):
     kind: DamageKind
     # `file` says which files may be damaged. It is a glob such as `wal/*.wal`, and must match the end of a file's path.
     file: str
-    # `place` says where to damage the file, from 0 (the start of its data) to 1 (the end). For `DamageKind.OLD_BLOCK`,
-    # only the blocks that have changed count as data.
+    # `place` says where to damage the file, from 0 (the start of its data) to 1 (the end). When a block is reverted to
+    # an earlier version, `place` selects among the blocks that differ from that version.
     place: float
     # `seed` determines the random choices, such as which file to damage and which bit to flip.
     seed: int
@@ -56,9 +56,11 @@ class DamageRequest(msgspec.Struct, frozen=True):
 
 class ChosenDamage(msgspec.Struct, frozen=True):
     damage: FileDamage
-    # With this request, a replay can repeat the same damage. Its `file` holds the name pattern of the chosen file.
+    # The parameters with which a replay can repeat this damage. They name the kind of file that was chosen, such as
+    # `wal/*.wal`.
     request: DamageRequest
-    # True if the damage can look like a write that never finished, even to a store with perfect checksums.
+    # True if a correct store could mistake the damage for a write that a crash interrupted. A bad checksum at the end
+    # of a log, for example, looks the same in both cases.
     resembles_lost_write: bool
     # The name patterns, such as `wal/*.wal`, of all files that could have been chosen.
     candidate_kinds: tuple[str, ...]
@@ -125,8 +127,8 @@ class DamageChooser(msgspec.Struct, frozen=True):
         return ChosenDamage(damage, request, not is_flip_before_tail, tuple(sorted(kinds)))
 
     def _plan_damage(self, paths: list[Path], request: DamageRequest) -> FileDamage:
-        # A new random generator chooses the file and the bit. A replay therefore makes the same choices, even though it
-        # skips the earlier random choice among file name patterns.
+        # The file and the bit are chosen with a freshly seeded random generator. They therefore do not depend on any
+        # earlier random choice, and a replay with the same seed picks the same ones.
         rng = Random(request.seed)  # noqa: S311 - not used for security
         path = paths[int(rng.random() * len(paths))]
         match request.kind:

@@ -41,9 +41,9 @@ def _unescape_mountinfo_field(field: bytes) -> str:
 def _find_in_data_folder(mounted_path: Path, source: str, data_folder: Path) -> str | None:
     """Returns the path of a mount's source relative to the data folder, or None if the source lies outside.
 
-    The kernel reports `source` relative to the root of its file system, so it may not be a valid path on the host. For
-    the source /a/b, this function therefore tries the data folder itself, then `b` in it, and then `a/b`. The path that
-    has the same inode as the mount is the result.
+    The kernel reports `source` relative to the root of its file system, which may be mounted anywhere on the host. So
+    only the end of `source` is reliable. For /a/b, the candidates are DATA, DATA/b and DATA/a/b, where DATA is the data
+    folder. The candidate with the same inode as the mount is the right one.
     """
     names = PurePosixPath(source).parts[1:]
     for start in reversed(range(len(names) + 1)):

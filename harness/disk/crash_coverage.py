@@ -60,63 +60,63 @@ METHOD_COSTS = {
         "error in": (1, 1, 2, 2, 1, 0, 0),
     }.items()
 }
-# Lowers the priority of a crash at a routine system call while the node is doing special work. For example, during a
-# compaction it is more useful to crash at the compaction's own calls than at an ordinary log sync.
+# Crashes with a low cost are tried first. This cost is added for system calls that simpler tests already cover. For
+# example, during a compaction, the compaction's own calls should be tested before an ordinary log sync.
 INHERITED_POINT_COST = 2
-# Lowers the priority of a crash at the creation or removal of a temporary file that the store removes right away.
+# Crashes with a low cost are tried first. This cost postpones crashes at short-lived temporary files.
 SCRATCH_FILE_COST = 3
-# Lowers the priority of a crash if a node was already killed at the same system call in a different way. For example, a
-# kill just after a rename can wait if a kill just before that rename has been tried.
+# Crashes with a low cost are tried first. This cost is added if the same system call was already tested with a
+# different kill or power cut. For example, a kill after a rename is postponed once a kill before it has been tested.
 OTHER_METHOD_TRIED_COST = 5
 # Lowers the priority of a crash each time that it is tried, so that untried crashes come first.
 REPEAT_COST = 12
 # Sharply lowers the priority of a crash each time that it exposes a bug. A violation spoils the rest of its run, so
 # triggering the same bug again and again would leave no time to find others.
 VIOLATION_COST = 4 * REPEAT_COST
-# Lowers the priority of a crash that would probably expose an already known bug. For example, if a crash of the leader
-# at a rename has exposed a bug, this applies to the system calls just before and after that rename. It also applies to
-# the same rename on a follower.
+# This cost postpones crashes that would probably expose a known bug again. Suppose that crashing the leader at a rename
+# has exposed a bug. The cost is then added to the calls just before and after that rename, and to the same rename on a
+# follower.
 RELATED_VIOLATION_COST = REPEAT_COST
-# Lowers the priority of a crash each time that a fault waits for its system call and the node never makes the call.
-# Such waits waste time. The priority is restored as soon as a node makes the call again.
+# The harness may wait in vain to crash a node at a system call that never comes. Each such wait adds this cost to that
+# call, so that other calls are preferred. The added cost is removed as soon as a node makes the call.
 MISS_COST = 6
-# Crashes are ranked by a cost, and a low cost means that a crash is likely to find a bug. While a known crash costs no
-# more than this, no time is spent on watching a serving node for new, rare system calls.
+# The harness sometimes lets a serving node run on, to discover rare system calls at which to crash it. This discovery
+# is put off while a very promising crash remains to be tried, meaning one whose cost is at most this value.
 PROMISING_COST = 2
-# To discover which system calls a node makes, the harness must mostly let it run. So during discovery, only the
-# top-ranked crashes (those with the lowest cost) are allowed. Maintenance, such as a compaction, allows crashes up to
-# this higher cost. It is run again after a crash, so its remaining calls are discovered anyway.
+# While the harness is discovering which system calls a node makes, it avoids most crashes, because a crash hides all
+# later calls. Maintenance work such as a compaction is repeated after a crash, so nothing stays hidden there. This
+# table therefore allows more crashes during maintenance: all whose cost (lower is better) is at most the given value.
 EXPLORATION_COST_LIMITS = {NodePhase.MAINTENANCE: 1}
-# A serving node syncs its log so often that it would nearly always be crashed at that sync. So one in this many crash
-# attempts ignores the frequent system calls, and waits for a rare one.
+# A node is crashed at the first suitable system call, which for a serving node is nearly always a log sync. To reach
+# rarer calls too, one in this many attempts lets the frequent calls pass.
 ATTEMPTS_PER_EXPLORATION = 4
-# A system call counts as typical of an activity, such as restarting, if nodes make it often enough. The call must have
-# occurred in at least this fraction of the attempts to crash a node during that activity.
+# The harness records a node's system calls whenever it tries to crash the node, for example during a restart. A call
+# counts as typical of restarts if it appears in at least this fraction of those recordings.
 TYPICAL_POINT_FRACTION = 1 / 4
 
-# These weights divide the crash attempts among a node's activities (phases), such as restarting. A higher weight means
-# fewer attempts: twice the weight gives half as many.
+# These weights decide how often a node is crashed in each phase, such as restarting. A phase with twice the weight is
+# chosen half as often.
 #
-# - Catching up gets many attempts, because rarely executed code has the most bugs.
-# - A restart while the node is needed for a majority (`QUORUM`) gets even more. Each of these attempts crashes the node
-#   only once, while an attempt during catch-up crashes it several times.
-# - A plain restart gets few attempts, because most crash faults crash the node again during its restart anyway.
+# - Catching up is chosen often, because rarely executed code has the most bugs.
+# - `QUORUM` (restarting while needed for a majority) is chosen even more often. This makes up for its single crash each
+#   time, compared with several during catch-up.
+# - A plain restart is chosen rarely, because most crash faults crash the node again during its restart anyway.
 PHASE_WEIGHTS = {NodePhase.CATCH_UP: 0.7, NodePhase.QUORUM: 0.45, NodePhase.FOLLOWER: 3.0, NodePhase.RESTART: 3.0}
 DEFAULT_PHASE_WEIGHT = 1.5
-# These situations take long to set up. For `CATCH_UP`, the node must first miss many updates. For `QUORUM`, other nodes
-# must first be taken down.
+# Crashing a node in these phases takes long to set up. Before a node can catch up, it must miss many updates. Before a
+# node is needed for a quorum, other nodes must be taken down.
 SLOW_PHASES = frozenset({NodePhase.CATCH_UP, NodePhase.QUORUM})
-# Some situations, such as a node that must catch up, take long to set up. They are chosen less often, by this factor,
-# when the fault is a stall, an I/O error, or a crash at write(2).
+# Slow test set-ups, such as making a node fall behind, are mostly reserved for kills and power cuts. Stalls, I/O errors
+# and crashes at write(2) use them this many times less often.
 SLOW_PHASE_WEIGHT_FACTOR = 8
 # Once crashes have been tried at all system calls of an activity such as restarting, little is left to find there. The
 # activity is then chosen less often, by this factor.
 EXHAUSTED_PHASE_WEIGHT_FACTOR = 2
-# If every crash during an activity such as restarting would probably expose a known bug again, nodes are crashed during
-# that activity less often, by this factor.
+# A phase, such as restarting, may have nothing left to show but known bugs. Nodes are then crashed in that phase this
+# many times less often.
 FAILING_PHASE_WEIGHT_FACTOR = 8
-# Crash attempts are shared among a node's activities, such as restarting and leading. An attempt that fails to crash
-# the node counts as this many attempts, so that other activities are tried next.
+# The next crash goes to a phase, such as restarting, that has had few attempts so far. An attempt that fails to crash
+# the node is counted this many times, so that the harness moves on to other phases.
 SELECTIONS_PER_ATTEMPT_WITHOUT_CRASH = 3
 
 
@@ -126,7 +126,7 @@ def syscall_of_crash_point(point: str) -> str:
 
 
 def parse_fault_kind_from_crash_method(method: str) -> str:
-    """Returns the first word of a way to crash a node, such as "power" for "power cut before" (a system call)."""
+    """Returns the first word of `method`. For example, "power cut before" gives "power"."""
     return method.partition(" ")[0]
 
 
@@ -139,13 +139,14 @@ class CrashAttempt(msgspec.Struct, frozen=True, omit_defaults=True):
     fired_at: str | None
     # `seen` lists the distinct file system calls that the node made, in order.
     seen: tuple[str, ...]
-    # `missed` lists the file system calls that the attempt waited for, but that the node did not make.
+    # `missed` lists the system calls at which the node was supposed to crash, but which it never made.
     missed: tuple[str, ...] = ()
     # `late` is True if the planned system calls did not occur in time, so the node was crashed at another call.
     late: bool = False
     # `follow_up` is True if the attempt was made while the node was recovering from another crash.
     follow_up: bool = False
-    # `failed` is True if this crash was part of the last fault before a violation.
+    # `failed` is True if this crash is suspected of causing a violation, because it belongs to the last fault before
+    # it.
     failed: bool = False
     # `role` is the role of the node, if the store has roles.
     role: str = ""
@@ -157,7 +158,7 @@ class DamagedFile(msgspec.Struct, frozen=True, omit_defaults=True):
     damage: str
     file: str
     role: str = ""
-    # `seen` lists the name patterns of all files that the fault saw and could have chosen to damage.
+    # `seen` lists all the kinds of file, such as `wal/*.wal`, from which the damaged file was chosen.
     seen: tuple[str, ...] = ()
 
 
@@ -167,14 +168,16 @@ class PointRecord(msgspec.Struct, omit_defaults=True):
     There is a separate record for each activity of a node, such as restarting or leading.
     """
 
-    # `tries` maps each way to crash the node, such as "kill before", to the number of such crashes at this call.
+    # `tries` counts the crashes by method. For example, {"kill before": 2} means that a node was killed twice just
+    # before the system call.
     tries: dict[str, int] = {}
     # `miss_count` says how often a fault waited to crash a node at this system call, but the call never came. It is
     # reset to 0 when a node makes the call.
     miss_count: int = msgspec.field(default=0, name="misses")
     seen_count: int = msgspec.field(default=0, name="passes")
     previous_point: str | None = msgspec.field(default=None, name="follows")
-    # `violation_count` counts the violations that followed a crash at this call, since the store last changed.
+    # `violation_count` says how often a crash at the system call has led to a violation. It is reset when a new version
+    # of the store is tested.
     violation_count: int = msgspec.field(default=0, name="failures")
 
 
@@ -182,11 +185,11 @@ class PhaseRecord(msgspec.Struct):
     """Holds the crash statistics of all file system calls that nodes make in one phase, such as restarting."""
 
     attempt_count: int = msgspec.field(default=0, name="visits")
-    # `exploration_count` says how often a node got through this activity, such as a restart, without being crashed
-    # early. Only then does the harness see all the system calls that the activity involves.
+    # `exploration_count` says how often a node was left to finish the phase, such as a restart, before any crash. Such
+    # attempts reveal all system calls of the phase.
     exploration_count: int = msgspec.field(default=0, name="empty_visits")
-    # `selection_counts` says how often each type of fault, such as "kill" or "power", has chosen this activity of the
-    # node for a crash. All faults that target write(2) and similar calls are counted under the key "write".
+    # `selection_counts` says how often the phase, such as restarting, was chosen for a crash. It has one count for each
+    # type of fault, such as "kill" or "power". All faults at write(2) and similar calls share the key "write".
     selection_counts: dict[str, int] = msgspec.field(default_factory=dict, name="turns")
     points: dict[str, PointRecord] = {}
 
@@ -217,7 +220,7 @@ class PhaseRecord(msgspec.Struct):
         }
 
     def count_selection(self, attempt: CrashAttempt) -> None:
-        """Counts a crash attempt, so that later faults of this type crash nodes during other activities."""
+        """Counts one crash attempt in this phase, such as restarting. Phases with few attempts are chosen first."""
         fault_kind = parse_fault_kind_from_crash_method(attempt.method)
         if any(syscall_of_crash_point(point) == WRITE_CALL for point in attempt.seen):
             fault_kind = WRITE_CALL
@@ -287,17 +290,17 @@ class CoverageRecord(msgspec.Struct):
         }
 
     def forget_failures(self) -> None:
-        """Forgets which crashes have led to violations, because the store has changed and its bugs may be fixed."""
+        """Forgets which crashes have led to violations. A new version of the store may have fixed those bugs."""
         for _, _, phase in self.list_phases():
             for record in phase.points.values():
                 record.violation_count = 0
 
     def violation_costs(self, phase: NodePhase) -> Counter[str]:
-        """Returns a penalty for each file system call at which a crash would probably expose an already known bug.
+        """Returns extra costs for system calls, which steer the next crashes away from bugs that are already known.
 
-        `phase` is the node's activity, such as restarting. A call gets the largest penalty if a crash at it has caused
-        a violation during the same activity. The calls just before and after it get a smaller penalty. So does a call
-        whose violation occurred during a different activity.
+        Suppose that a crash at a rename during a restart has caused a violation. If `phase` is a restart, that rename
+        gets a large cost, and the calls just before and after it get a small one. In any other phase, only the rename
+        gets a cost, and it is small.
         """
         costs: Counter[str] = Counter()
         for failed_phase, phase_record in self.phases.items():
@@ -323,14 +326,17 @@ class CrashChoice(msgspec.Struct, frozen=True):
     # `methods` says how to crash the node at each system call. For example, {"sync wal/*.wal": "kill before"} kills the
     # node just before it syncs its log. A key without a path, such as "sync", is the default for all other files.
     methods: dict[str, str]
-    # `avoid` holds the known file system calls at which the node must not be crashed this time.
+    # `avoid` lists system calls at which the node is not crashed, even if they match a key such as "sync" in `methods`.
     avoid: frozenset[str] = frozenset()
-    # `wanted` lists the system calls at which the crash is expected to happen. If the node makes none of them, they get
-    # a lower priority in later crashes.
+    # `wanted` lists the system calls that are expected to trigger the crash. If the node makes none of them, the
+    # harness is less likely to wait for them again.
     wanted: tuple[str, ...] = ()
 
     def method_at(self, point: str) -> str | None:
-        """Returns how to crash the node at this call, for example "kill before", or None if the call is to proceed."""
+        """Returns the crash method for a system call, or None if the node should not crash there.
+
+        For example, "kill before" means that the node is killed just before the call runs.
+        """
         if point in self.avoid:
             return None
         return self.methods.get(point) or self.methods.get(syscall_of_crash_point(point))
@@ -359,7 +365,7 @@ class CrashCoverage:
         self._lock = threading.Lock()
 
     def resume_from(self, earlier_runs: CoverageRecord) -> None:
-        """Loads the crashes that earlier runs against the same store have tried, so that this run tries other ones."""
+        """Loads the record of where earlier runs have crashed the store, so that this run can crash it elsewhere."""
         self._record_of_all_roles = earlier_runs
 
     def for_role(self, role: str) -> CrashCoverage:
@@ -387,7 +393,7 @@ class CrashCoverage:
             self._record_of_all_roles.add_damaged_file(DamagedFile(damage, file, self.role))
 
     def count_damaged_files(self, damage: str) -> dict[str, int]:
-        """Returns how often each kind of file has suffered this kind of damage, in this run and in earlier ones."""
+        """Returns how often each kind of file has received `damage`, such as "truncate", in all runs so far."""
         with self._lock:
             return dict(self._record.damaged_files.get(damage, {}))
 
@@ -400,15 +406,15 @@ class CrashCoverage:
     ) -> CrashChoice:
         """Chooses when and at which file system calls to crash a node next.
 
-        The first step picks one of `phases`, which are activities of the node such as restarting. The activities take
-        turns by weighted round robin. The second step picks system calls of that activity, and prefers those that are
-        untried and likely to expose a bug.
+        First, one of `phases` is picked, such as restarting or leading. The phases take turns, some more often than
+        others. Then system calls of that phase are picked, preferably untested ones that are likely to expose a bug.
 
-        If `writes` is True, only write(2) and similar calls are considered. Otherwise only the other calls are.
+        With `writes`, the crash happens at write(2) or a similar call. Without `writes`, such calls are never chosen.
         """
         call_kinds = [call for call in CALL_KINDS if (call == WRITE_CALL) == writes]
         fault_kind = WRITE_CALL if writes else parse_fault_kind_from_crash_method(methods[0])
         with self._lock:
+            # In a tie, the phase that is listed first is chosen.
             phase = min(phases, key=lambda phase: self._weighted_selection_count(phase, fault_kind))
             return self._choose_cheapest_points(phase, methods, call_kinds)
 
@@ -422,8 +428,8 @@ class CrashCoverage:
             extra_costs[point] += INHERITED_POINT_COST
         for point in self._phase_record(phase).scratch_file_points.intersection(candidates):
             extra_costs[point] += SCRATCH_FILE_COST
-        # Calls without a path, such as "sync", are candidates too. They let the crash happen at a call on a file that
-        # no run has seen yet.
+        # The node may use a file that no run has seen yet. To allow a crash there, wildcard entries are rated too, such
+        # as "sync" for a sync of any unknown file.
         cheapest = {
             point: _find_cheapest_method(point, known_points.get(point), methods, extra_costs[point])
             for point in (*candidates, *call_kinds)
@@ -442,17 +448,16 @@ class CrashCoverage:
         return CrashChoice(phase, chosen_methods, frozenset(candidates) - chosen_methods.keys(), wanted_points)
 
     def _weighted_selection_count(self, phase: NodePhase, fault_kind: str) -> float:
-        """Returns a score for one activity of a node, such as restarting. The lowest score gets the next crash.
+        """Returns how often a phase, such as restarting, has been chosen for a crash, multiplied by a weight.
 
-        The score grows with the number of crash attempts during that activity, so that the activities take turns. A
-        weight makes the score grow faster for the less useful activities.
+        The next crash happens in the phase with the lowest result. So a phase with a high weight is chosen less often.
         """
         record = self._phase_record(phase)
         weight = PHASE_WEIGHTS.get(phase, DEFAULT_PHASE_WEIGHT)
         if phase in SLOW_PHASES and fault_kind not in KILLING_FAULT_KINDS:
             weight *= SLOW_PHASE_WEIGHT_FACTOR
-        # Even after all system calls have been tried, crashes remain useful and only become rarer. A crash at a
-        # frequent call, such as a log sync, interrupts different operations each time.
+        # Once a crash has been tested at every system call of a phase, the phase is chosen less often. It is not
+        # dropped, because a crash at a frequent call, such as a log sync, interrupts different operations each time.
         if record.attempt_count and not record.has_untried_points:
             weight *= EXHAUSTED_PHASE_WEIGHT_FACTOR
         violation_costs = self._record.violation_costs(phase)
@@ -461,13 +466,12 @@ class CrashCoverage:
         return (record.selection_counts.get(fault_kind, 0) + 0.5) * weight
 
     def _should_explore_phase(self, phase: NodePhase, cheapest_known_cost: int) -> bool:
-        """Returns whether to skip the usual crashes this time, in order to discover new file system calls.
+        """Returns whether to let the node run past its known system calls, in order to discover new ones.
 
-        A crashed node never makes its remaining calls. So a node must get through each activity, such as a restart,
-        once without a crash.
+        A crash hides all later calls. So a node must first get through each phase, such as a restart, without a crash.
 
-        For a serving node, this discovery is repeated regularly. Otherwise the node would always be crashed at its
-        frequent log syncs, before it reaches a rare call such as one of a compaction.
+        A serving node is also left running from time to time after that. Otherwise it would always crash at a frequent
+        log sync, and never get as far as a compaction.
         """
         record = self._phase_record(phase)
         if not record.exploration_count:
@@ -489,12 +493,13 @@ class CrashCoverage:
             return set()
         typical_points = {point for serving in SERVING_PHASES for point in self._phase_record(serving).typical_points}
         if phase == NodePhase.CATCH_UP:
-            # Catching up begins with a restart, so the calls of a plain restart count as routine. Log syncs and other
-            # calls of a serving node do not, because the node uses them to store the updates that it missed.
+            # A node restarts before it catches up, and plain restarts already test the system calls of that restart. So
+            # those calls are returned. Log syncs and other calls of a serving node are not returned: they store the
+            # missed updates, and so are worth a crash here.
             typical_points = self._phase_record(NodePhase.RESTART).typical_points - typical_points
         known_points = self._phase_record(phase).points
-        # A routine call, such as a sync, does not count as routine if it directly follows a call that is specific to
-        # this activity. It is then part of the same piece of work.
+        # A common call is still worth a crash if it directly follows a call that is specific to this phase. For
+        # example, a sync right after a compaction's rename is part of the compaction. Such calls are not returned.
         specific_points = known_points.keys() - typical_points
         return {
             point
@@ -533,7 +538,7 @@ class PointSummary(msgspec.Struct, frozen=True):
     total_tries: int
     # `methods` splits `total_tries` by how the node was crashed, such as "kill before" (killed just before the call).
     methods: dict[str, int] = {}
-    # `role` is the role of the nodes that make this call, if the store has roles.
+    # `role` says which kind of node makes the system call, such as "db". It is "" if all nodes are of one kind.
     role: str = ""
 
 

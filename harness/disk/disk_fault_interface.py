@@ -31,13 +31,14 @@ class SyncCounts(msgspec.Struct, frozen=True):
     requested: int = 0
     failed: int = 0
     delayed: int = 0
-    waiting: int = 0  # Unlike the other counts, `waiting` covers only the syncs that are being delayed right now.
+    waiting: int = 0  # The number of syncs that are being delayed right now.
 
 
 class TrapMode(enum.StrEnum):
     """Says whether a node is stopped before a chosen system call, is stopped after it, or gets an error from it."""
 
-    BEFORE = "before"  # The call is blocked, and so are all later calls on the node's files.
+    # The chosen system call is blocked before it runs. All later calls on the node's files are blocked too.
+    BEFORE = "before"
     # With `AFTER`, the call completes, and the process is then stopped so that it can be killed at that spot.
     AFTER = "after"
     FAIL = "fail"  # The call returns an error.
@@ -71,7 +72,8 @@ class TrapSpec(msgspec.Struct, frozen=True):
 def crash_point_matches_glob(point: str, pattern: str) -> bool:
     """Returns whether a file system call matches a pattern, which consists of a call name and a path glob.
 
-    For example, the pattern `sync wal/*.wal` matches the point `sync member/wal/*-*.wal`.
+    For example, the call `sync member/wal/*-*.wal` matches the pattern `sync wal/*.wal`. The call's own path contains
+    `*` because numbers in file names are recorded that way.
     """
     kind, _, path = point.partition(" ")
     wanted_kind, _, glob = pattern.partition(" ")
@@ -82,7 +84,7 @@ def crash_point_matches_glob(point: str, pattern: str) -> bool:
 
 @prepare_for_threads
 class TrapState(msgspec.Struct, frozen=True):
-    """Reports which file system calls a node has made since a trap was set, and at which call it was stopped."""
+    """Lists the file system calls that a node has made while being watched, and says at which call it was stopped."""
 
     fired_at: str | None
     # `seen` lists the distinct file system calls that the node has made, in order.
@@ -102,7 +104,10 @@ class Disks(Protocol):
         ...
 
     def remove_sync_fault(self, node: str, fault: SyncFault) -> None:
-        """Undoes one call of `add_sync_fault` with an equal fault. All delayed syncs continue at once."""
+        """Removes a fault that `add_sync_fault` has added. All delayed syncs continue at once.
+
+        If the same fault was added several times, only one instance is removed.
+        """
         ...
 
     def sync_counts(self, node: str) -> SyncCounts: ...
@@ -116,10 +121,10 @@ class Disks(Protocol):
         ...
 
     def prepare_power_cut(self, node: str) -> None:
-        """Starts to save a copy of a file each time that the node syncs it, until the simulated power cut.
+        """Makes sure that the next simulated power cut will know exactly which data was synced.
 
-        The power cut then knows exactly which data was synced. Normally, some of these copies are skipped, because
-        copying slows the node down.
+        Until then, a file is copied at every one of its syncs. This slows the node down, so at other times a frequently
+        synced file is copied only now and then.
         """
         ...
 
@@ -148,13 +153,16 @@ class Disks(Protocol):
         ...
 
     def end_startup(self, node: str) -> None:
-        """Marks the end of the node's startup. The system calls in `TrapSpec.startup` can now stop the node."""
+        """Marks the node as started. The system calls that were ignored during its startup can now trigger a crash."""
         ...
 
     def trap_state(self, node: str) -> TrapState: ...
 
     def close_trap(self, node: str) -> str | None:
-        """Disables the node's breakpoint (trap). Returns the system call that triggered it, or None if none did."""
+        """Cancels the request to stop the node at a system call.
+
+        If the node has already been stopped, returns the call at which that happened. Otherwise returns None.
+        """
         ...
 
     def release_trap(self, node: str) -> None:
@@ -162,9 +170,9 @@ class Disks(Protocol):
         ...
 
     def fail_trap(self, node: str) -> None:
-        """Fails the system call at which the node is blocked with an I/O error, and lets the node continue.
+        """Returns an I/O error from the node's blocked system call, and lets the node continue.
 
-        The call must have been blocked by `TrapMode.BEFORE`. No further calls are blocked.
+        This works only if the call was blocked before it ran (`TrapMode.BEFORE`). No further calls are blocked.
         """
         ...
 

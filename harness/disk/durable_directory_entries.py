@@ -99,9 +99,9 @@ class DurableNames:
             os.close(self._directory_fds.popitem()[1])
 
     def _update_open_directories(self, tree: FileTree) -> None:
-        """Keeps each directory open for as long as it exists, or a power cut could undo its removal.
+        """Holds each directory open, so that the file system cannot reuse its inode number.
 
-        While a directory is open, the file system cannot reuse its inode number.
+        A removed directory is closed only once a power cut can no longer bring it back.
         """
         existing = {entry.inode: path for path, entry in tree.items() if entry.is_directory}
         for inode in existing.keys() - self._directory_fds.keys():

@@ -17,7 +17,8 @@ import msgspec
 
 from splitbrain.harness.disk.sparse_files import BLOCK_BYTES, iter_data_block_offsets
 
-# To detect that the store has rewritten the damaged place, this many bytes on each side of it are compared too.
+# Damage is undone only if the store has not rewritten that part of the file. To tell, the damaged bytes are remembered
+# together with this many bytes on each side.
 CONTEXT_BYTES = 32
 
 
@@ -94,7 +95,7 @@ def plan_truncation(path: Path, offset: int) -> FileDamage:
 
 
 def plan_old_block(path: Path, earlier_copy: Path, offset: int) -> FileDamage:
-    """Plans to revert one block of a file to its content in `earlier_copy`, as if the disk had lost later writes."""
+    """Returns damage that reverts one block to its content in `earlier_copy`, as if later writes had been lost."""
     original = _read_range(path, offset, BLOCK_BYTES)
     old_block = _read_old_block(earlier_copy, offset, len(original))
     return FileDamage(DamageKind.OLD_BLOCK, path, offset, original, old_block, path.stat().st_size)

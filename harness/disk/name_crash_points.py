@@ -38,7 +38,7 @@ SYSCALL_SIGNATURES = {
     "openat2": SyscallSignature("open", 0, 1),
     "mkdir": SyscallSignature("create", None, 0),
     "mkdirat": SyscallSignature("create", 0, 1),
-    # The crash point of a rename or link uses the new name, because the old one is often a random temporary name.
+    # A rename or link is identified by its new path, because the old path is often a random temporary name.
     "link": SyscallSignature("create", None, 1),
     "linkat": SyscallSignature("create", 2, 3),
     "rename": SyscallSignature("rename", None, 1),
@@ -71,7 +71,10 @@ class CrashPointNamer:
         self._cached_points.clear()
 
     def crash_point_of_call(self, listener: SeccompListener, call: SystemCall) -> str | None:
-        """Returns the call's name, such as `create snap/*.snap`, or None if it changes nothing in the data folder."""
+        """Returns a label for a system call, such as `create snap/*.snap`: the kind of call and a file pattern.
+
+        Returns None if the call changes nothing in the data folder.
+        """
         signature = SYSCALL_SIGNATURES.get(call.name)
         if signature is None:
             return None
@@ -94,7 +97,7 @@ class CrashPointNamer:
         return f"{kind} {replace_path_counters_with_wildcards(str(relative_path))}"
 
     def _crash_point_of_fd_call(self, call: SystemCall, kind: str) -> str | None:
-        """Returns the name, such as `sync wal/*.wal`, of a call on a file descriptor.
+        """Returns a label such as `sync wal/*.wal` for a system call that takes a file descriptor, such as fsync.
 
         Such calls are very frequent, so the result is cached.
         """

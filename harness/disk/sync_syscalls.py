@@ -49,8 +49,8 @@ class SyncEffect(msgspec.Struct, frozen=True):
     # `path` leads to the file through /proc. It is None if the call syncs all files.
     path: str | None = None
     is_sync_write: bool = False
-    # The byte range that a synchronous write covers. If `end_offset` is 0, the range is unknown, and all writes to the
-    # file are treated as synchronous.
+    # The byte range that a synchronous write covers. If `end_offset` is 0, all writes to the file are treated as
+    # synchronous, as after an open() with O_DSYNC.
     start_offset: int = 0
     end_offset: int = 0
     may_create: bool = False  # The call is an open() with O_CREAT, so the file may not exist yet.

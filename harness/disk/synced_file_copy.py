@@ -2,7 +2,7 @@
 
 The store has to wait while the file is copied. So if the file is synced very often, some syncs skip the copy, and the
 file is copied later. That later copy may include data that was never synced. This is harmless, because a real disk may
-also save data without a sync.
+also save data without a sync. Skipping a copy never makes a correct store lose data.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ from splitbrain.harness.disk.sparse_files import (
 # To simulate power cuts, a backup copy of a file is made when the store syncs it. The store has to wait meanwhile, so
 # these copies may take at most this fraction of the time.
 MAX_COPY_TIME_FRACTION = 0.01
-# A synced file is backed up for simulated power cuts. On average, at least this much time passes between two backups of
-# the same file, even if copying is fast.
+# A file is copied when it is synced, so that a power cut can be simulated later. This is the minimum average interval
+# between two copies of the same file.
 MIN_COPY_INTERVAL_SECONDS = 0.25
-# Backups of a synced file are rate limited, as by a token bucket. The bucket holds this many seconds of credit, so a
-# file that is rarely synced can be backed up at once.
+# The rate limit on copying a synced file allows short bursts. A file can save up this many seconds of unused allowance,
+# so an occasional sync is copied at once.
 COPY_BURST_SECONDS = 2.0
 # If a file is synced nonstop, its backup is postponed until there has been no sync for this long. An earlier backup
 # would be out of date right away.
@@ -57,7 +57,8 @@ class DurableFile:
 
         If the file is synced very often, the copy is postponed unless `copy_now` is true.
         """
-        # `has_deferred_sync` is set before copying. If copying fails, it is then retried before the next power cut.
+        # First note that the file needs to be copied. If the copy fails now, it will be retried before the next power
+        # cut.
         self.has_deferred_sync = True
         if copy_now or not self.try_defer_sync():
             self.update_copy()
@@ -85,10 +86,10 @@ class DurableFile:
         self._next_copy_time = allowance_start_time + interval_seconds
 
     def apply_power_cut_to_copy(self, rng: Random | None) -> int:
-        """Simulates a power cut for this file, and returns the number of lost blocks.
+        """Changes the file's saved copy into what a power cut would leave, and returns the number of lost blocks.
 
-        The result is built in the saved copy of the file, which starts with the synced data. Synchronous writes are
-        always added to it. If `rng` is given, a random part of the other unsynced changes is added too.
+        Synced data and synchronous writes always survive. If `rng` is given, a random part of the unsynced data
+        survives too.
         """
         if self.has_deferred_sync or self.are_all_writes_synchronous:
             self.update_copy()
@@ -99,8 +100,8 @@ class DurableFile:
             if current_size > synced_size:
                 lost_blocks += self._copy_surviving_appends(copy_fd, synced_size, current_size, rng)
             elif current_size < synced_size:
-                # The file was truncated after its last sync. Whether the truncation survives the power cut is random.
-                # It always survives if the file also had a synchronous write since that sync.
+                # The file was truncated after its last sync. If there has been a synchronous write since that sync, the
+                # truncation survives the power cut. Otherwise it survives only by chance.
                 if self.sync_written_blocks or _does_change_survive(rng):
                     os.ftruncate(copy_fd, current_size)
                 else:

@@ -26,8 +26,8 @@ def build_proc_fd_path(call: SystemCall, fd: int) -> str:
 def resolve_path_through_proc(call: SystemCall, directory_fd: int, path: str) -> str:
     """Converts a path in a node's system call into a path through /proc that the harness can open.
 
-    The file does not have to exist. This function follows symbolic links itself. The kernel would resolve a link to an
-    absolute path on the host, instead of in the node's container.
+    The file does not have to exist. This function follows symbolic links itself, because the kernel would look up an
+    absolute link target on the host, and not in the node's container.
     """
     root = f"/proc/{call.thread_id}/root"
     resolved = root if path.startswith("/") else build_proc_fd_path(call, directory_fd)

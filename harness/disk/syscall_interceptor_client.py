@@ -51,7 +51,8 @@ class DiskDaemonClient:
         self._daemons: dict[str, DaemonProcess] = {}
         self._servers_by_launcher_folder: dict[Path, socket.socket] = {}
         self._nodes_with_intercepted_writes: set[str] = set()
-        # Breakpoints that were set before a node's first start. They wait here until the node's disk daemon exists.
+        # Requests to stop a node at a system call, made before the node's first start. They are kept here until the
+        # process that intercepts the node's calls has started.
         self._pending_traps: dict[str, TrapSpec] = {}
         # These messages say why the processes in a node's container cannot be inspected.
         self._inspection_errors: dict[str, str] = {}
@@ -59,7 +60,11 @@ class DiskDaemonClient:
     def _attach_launcher(
         self, node: str, data_folder: Path, launcher_socket: socket.socket, mounts: MountTable | None = None
     ) -> None:
-        """Sends the seccomp filter to the process that launches a node, and hands the socket to the disk daemon."""
+        """Sets up the interception of a starting node's file system calls.
+
+        `launcher_socket` leads to the process that launches the node. This method sends that process a seccomp filter.
+        It then passes the socket to the daemon that will handle the intercepted calls.
+        """
         if node not in self._daemons:
             name = f"the disk daemon of {node}"
             self._daemons[node] = DaemonProcess(name, DISK_DAEMON_MODULE, self._error_log, self._on_error)
@@ -95,8 +100,8 @@ class DiskDaemonClient:
 
     def create_launcher_folder(self, node: str, data_folder: Path) -> Path:
         """Creates a folder with the Unix socket through which a node's container receives its seccomp filter."""
-        # The container may run as any user, so everybody may use the socket. The outer folder is private, which keeps
-        # the other users of this machine away.
+        # The container may run as any user, so its Unix socket must be open to all users. To keep other users of this
+        # machine out, the socket's folder is placed inside a private folder.
         private_folder = Path(tempfile.mkdtemp(prefix=temp_folder_prefix()))
         folder = private_folder / "disk"
         folder.mkdir()
@@ -112,7 +117,7 @@ class DiskDaemonClient:
         return folder
 
     def _accept_launchers(self, server: socket.socket, node: str, data_folder: Path) -> None:
-        """Accepts one connection for each start of the node's container, until `close` shuts the server down."""
+        """Accepts a connection from the node's container each time that it starts, until `close` is called."""
         with suppress(OSError, HostError):
             while True:
                 launcher_socket, _ = server.accept()

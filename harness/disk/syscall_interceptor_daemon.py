@@ -47,7 +47,10 @@ class InterceptedSync(NamedTuple):
 
 
 class NodeDisk:
-    """Handles the intercepted calls of one node across all its restarts. Its public methods implement `Disks`."""
+    """Handles the intercepted file system calls of one node, across all its restarts.
+
+    The public methods carry out the harness's disk faults, and are documented in `disk_fault_interface.py`.
+    """
 
     def __init__(self, loop: EventLoop, data_folder: Path) -> None:
         self.seccomp_error: str | None = None
@@ -74,8 +77,8 @@ class NodeDisk:
         The process that launches the node installs a seccomp filter. It then sends the filter's listener (a file
         descriptor) over `launcher_socket`. The node's calls arrive on that listener.
 
-        If a breakpoint was set before this daemon started, it is passed as `pending_trap`. `mounts` is None unless the
-        node runs in a container.
+        `pending_trap` is a request to stop the node at a certain call, if one was made before this daemon started.
+        `mounts` is None unless the node runs in a container.
         """
         self._volumes = None if mounts is None else ContainerVolumes(mounts)
         self._namer.set_volumes(self._volumes)
@@ -84,7 +87,7 @@ class NodeDisk:
         self._loop.set_reader(launcher_socket.fileno(), partial(self._receive_listener, launcher_socket))
 
     def _receive_listener(self, launcher_socket: socket.socket) -> None:
-        """Reads the launcher's reply: the file descriptor of the seccomp listener, or an error message."""
+        """Receives the seccomp listener, or an error message, from the process that starts the node."""
         try:
             error_message, listener_fds, _, _ = socket.recv_fds(launcher_socket, MAX_LAUNCHER_MESSAGE_BYTES, 1)
         except ConnectionResetError:
@@ -119,7 +122,7 @@ class NodeDisk:
         listener.close()
 
     def _handle_untrapped_call(self, listener: SeccompListener, call: SystemCall) -> None:
-        """Handles a system call that hit no breakpoint. If it is a sync, a fault may delay it or make it fail."""
+        """Handles a system call at which the node is not being stopped. A disk fault may still delay or fail a sync."""
         if self._try_fsync_fast_path(call):
             listener.continue_call(call)
             return
@@ -201,9 +204,9 @@ class NodeDisk:
         continued_at = time.monotonic()
         sync.listener.continue_call(sync.call)
         for effect in effects_on_new_files:
-            # O_DSYNC makes all writes to the new file durable, so a power cut must not discard them. If the file cannot
-            # be found, the node has probably renamed it already. Its new name is unknown, so the writes to all new
-            # files are treated as durable.
+            # The node is creating a file with O_DSYNC, so the harness must find that file and mark its writes as
+            # durable. If the file is not found, the node has probably renamed it already. To be safe, the writes to all
+            # new files are then marked as durable.
             if not self._record_effect_after_creation(effect):
                 self._durable_state.assume_sync_writes_for_new_files(continued_at)
 
@@ -222,7 +225,7 @@ class NodeDisk:
     def _try_record_effect(self, effect: SyncEffect) -> bool:
         """Records the data that a system call makes durable.
 
-        Returns False if the caller may have to try again, because the file of a synchronous write does not exist yet.
+        Returns False if the call enables or performs synchronous writes to a file that does not exist yet.
         """
         try:
             if effect.path is None:
@@ -232,8 +235,8 @@ class NodeDisk:
             else:
                 self._durable_state.record_sync(effect.path)
         except (FileNotFoundError, ProcessLookupError):
-            # The file does not exist. For an fsync, there is then nothing to record. An open() with O_DSYNC may be
-            # about to create the file, so False tells the caller to try again.
+            # A sync of a missing file makes nothing durable, so it counts as recorded. But open(O_DSYNC) may be about
+            # to create the file, and must be recorded once the file exists.
             return not effect.is_sync_write
         except OSError as error:
             self._tracking_error = f"the synced data could not be copied: {error}"

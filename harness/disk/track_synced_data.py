@@ -1,12 +1,14 @@
 """Tracks which data in a data folder is durable, and rolls the folder back to that state at a simulated power cut.
 
-Synced data always survives. For this, a second folder holds a copy of each file as of its last sync
-(`synced_file_copy.py`). A random part of the unsynced data may survive too. So a store can lose an acknowledged write
-only if it did not sync the write first.
+Synced data always survives, because a second folder holds a copy of each file as of its last sync
+(`synced_file_copy.py`). Some unsynced data may survive too: a prefix of what was appended, and any overwritten block.
 
-Creations, renames and removals of files become durable with the next sync of any file, as on ext4 and XFS. They may
-also survive without a sync, so a new file can keep its name but lose its content. With `strict_names`, only a sync of
-the file's directory guarantees that they survive, as in POSIX (`durable_directory_entries.py`).
+By default, file names behave as on ext4 and XFS, whose journal keeps changes in order. A sync of any file makes all
+earlier creations, renames and removals durable. The journal can also be written without a sync, so a new file may
+survive without its content.
+
+With `strict_names`, the POSIX rule applies instead: only a sync of a directory makes the names in it durable
+(`durable_directory_entries.py`).
 """
 
 from __future__ import annotations
@@ -102,7 +104,7 @@ class DurableState:
                 file.update_copy()
 
     def cancel_power_cut(self) -> None:
-        """Undoes `prepare_power_cut`. To save time, a file is no longer backed up at every one of its syncs."""
+        """Undoes `prepare_power_cut`, so that a frequently synced file is again copied only now and then."""
         self._is_power_cut_expected = False
 
     def try_defer_sync(self, inode: Inode) -> bool:
@@ -115,7 +117,7 @@ class DurableState:
         return True
 
     def record_deferred_names(self) -> None:
-        """Marks all current file names as durable, if an earlier fsync skipped that step to save time.
+        """Marks all current file names as durable, if the harness postponed this work when it saw an fsync.
 
         A file that was created or renamed since that fsync then counts as durable too.
         """
@@ -195,7 +197,10 @@ class DurableState:
         self._drop_removed_files()
 
     def _update_journaled_names(self) -> None:
-        """Marks all current file names as durable, as a journal commit in ext4 would, and starts to track new files."""
+        """Makes all creations, renames and removals so far durable, like a journal commit in ext4.
+
+        Files that have appeared since the last call are tracked from now on.
+        """
         if self._are_directories_unchanged():
             self._has_deferred_names = False
             return
@@ -373,7 +378,8 @@ def _with_current_modes_and_owners(tree: FileTree, current_names: dict[Path, os.
     updated_tree = dict(tree)
     for path, entry in tree.items():
         status = statuses.get(entry.inode)
-        # The file types must match, because the inode number of a removed symbolic link may have been reused.
+        # The inode number of a removed symbolic link may now belong to another file. So the current status is used only
+        # if the file type is unchanged.
         if status and stat.S_IFMT(status.st_mode) == stat.S_IFMT(entry.status.st_mode):
             updated_tree[path] = entry._replace(status=status)
     return updated_tree

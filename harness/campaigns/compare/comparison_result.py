@@ -36,7 +36,7 @@ SIGNIFICANCE_LEVEL = 0.01
 # The timings of such a run are meaningless, and are ignored.
 MIN_AVAILABILITY = 0.1
 MAX_BUILD_NAME_LENGTH = 40
-# The ratio plot has a symmetric axis, such as 1/2 to 2. Its upper end lies between these two values.
+# The plot of the ratios between two builds has an axis from 1/x to x. These constants are the bounds for x.
 MIN_PLOT_FACTOR = 1.25
 MAX_PLOT_FACTOR = 10.0
 MAX_PRINTED_DETECTABLE_RATIO = 10.0
@@ -107,7 +107,10 @@ class PairedRuns(msgspec.Struct, frozen=True):
         return [run for run_side, run in self.runs if run_side == side]
 
     def split_by_build(self) -> tuple[BuildRuns, BuildRuns]:
-        """Returns the runs of A and of B. The builds are called "A" and "B" if their names are equal or too long."""
+        """Returns the runs of the baseline build and the runs of the tested build, each with a name to display.
+
+        If the builds' own names are equal or too long, the names "A" and "B" are used instead.
+        """
         name_a, name_b = self.a, self.b
         if name_a == name_b or max(len(name_a), len(name_b)) > MAX_BUILD_NAME_LENGTH:
             name_a, name_b = "A", "B"
@@ -121,7 +124,7 @@ class PairedRuns(msgspec.Struct, frozen=True):
 
 
 class LimitStatus(StrEnum):
-    """Whether the runs show that a metric of B is within the user's limit."""
+    """Says whether a metric of the tested build, such as its latency, is within the limit that the user has set."""
 
     KEPT = "kept"
     EXCEEDED = "exceeded"
@@ -147,9 +150,10 @@ def estimate_metric_ratios_between_builds(pairs: PairedRuns) -> dict[str, Ratio]
     is_real_cluster = any(run.record.cluster != "sim" for _, run in pairs.runs)
     ratios = {}
     for key in METRIC_KEYS:
-        # The allowed error probability, `ALPHA`, is divided among the metrics. Median latency matters most and gets a
-        # third, and the other metrics share one half. The last sixth is a safety margin, because a comparison that
-        # stops early has slightly too narrow intervals.
+        # Each confidence interval has a small chance of being wrong, and these chances must add up to at most `ALPHA`.
+        # So median latency gets 1/3 of `ALPHA`, and all other metrics together get 1/2. The remaining 1/6 is a safety
+        # margin. It is needed because a comparison stops sooner if its runs happen to agree, which makes the intervals
+        # too narrow.
         alpha = ALPHA / 3 if key == PRIMARY_METRIC else ALPHA / 2 / (len(METRIC_KEYS) - 1)
         is_timing = key not in {"availability", "written"}
         min_spread = MIN_REAL_CLUSTER_SPREAD if is_real_cluster and is_timing else 0.0
@@ -160,11 +164,11 @@ def estimate_metric_ratios_between_builds(pairs: PairedRuns) -> dict[str, Ratio]
 
 
 def is_comparison_decided(pairs: PairedRuns, limits: Mapping[str, float], target_difference: float) -> bool:
-    """Returns whether a comparison of two builds has enough runs.
+    """Returns whether a comparison of two builds has enough runs to stop.
 
-    Two conditions must hold. The runs must be precise enough to detect a latency difference of `target_difference`,
-    whether or not there is one. And for each limit that the user has set, it must be clear whether the limit is
-    exceeded.
+    The runs must be able to detect a latency difference as small as `target_difference`. They do not have to find one.
+
+    The user may also have set limits, such as "at most 20 % slower". The runs must then show whether each limit is met.
     """
     if len(pairs.complete_pairs) < MIN_PAIRS:
         return False
@@ -206,8 +210,8 @@ def check_performance_limits(
 def _check_ratio_against_limit(metric: ComparisonMetric, ratio: Ratio, limit: float) -> LimitStatus:
     if ratio.low is None or ratio.high is None:
         return LimitStatus.UNDECIDED
-    # The ratio is B / A. For a metric such as latency, a ratio above 1 means that B is worse. For a metric such as
-    # throughput it means the opposite, so the interval is inverted before it is compared with the limit.
+    # `ratio` is the tested build's value divided by the baseline's. For latency, a higher ratio is worse. For
+    # throughput, a higher ratio is better, so the ratio is inverted. After that, higher always means worse.
     best_case, worst_case = (1 / ratio.high, 1 / ratio.low) if metric.more_is_better else (ratio.low, ratio.high)
     if best_case > 1 + limit:
         return LimitStatus.EXCEEDED

@@ -24,7 +24,8 @@ class Ratio(Estimate, frozen=True):
     """The value of build B divided by the value of build A, with a confidence interval."""
 
     pairs: int = 0  # The estimate is based on this many pairs of runs.
-    # The smallest true ratio between the builds that these runs are likely to detect (with probability `POWER`).
+    # The smallest difference between the builds that the runs can detect. For example, 1.1 means that a real difference
+    # of 10 % would be detected with the probability `POWER`.
     min_detectable: float | None = msgspec.field(default=None, name="visible")
 
     @property
@@ -60,9 +61,9 @@ def estimate_paired_ratio(
         return Ratio(estimate.value, pairs=count)
     # `stdtrit` is the quantile function of Student's t-distribution.
     standard_errors_needed = special.stdtrit(count - 1, 1 - alpha / 2) + special.stdtrit(count - 1, POWER)
-    # A small sample usually underestimates the standard deviation, which would make the runs seem more precise than
-    # they are. The chi-squared factor corrects this bias. The result below is still approximate, because it treats the
-    # corrected value as exact.
+    # A small sample usually underestimates the standard deviation. So the estimate is scaled up, using the median of
+    # the chi-squared distribution, until it is equally likely to be too high or too low. `min_detectable` treats this
+    # estimate as exact, and is therefore an approximation.
     spread = max(min_spread, float(np.std(logarithms)) * math.sqrt(count / special.chdtri(count - 1, 0.5)))
     min_detectable = math.exp(min(standard_errors_needed * spread / math.sqrt(count), MAX_LOG_FACTOR))
     return Ratio(estimate.value, estimate.low, estimate.high, count, min_detectable)

@@ -52,7 +52,7 @@ class RunMetrics(msgspec.Struct, frozen=True):
 
 
 def compute_run_performance_metrics(record: RunResult, plan: Plan) -> RunMetrics:
-    """Computes a run's metrics from its tables. If the cluster never started, there are no tables, and all are NaN."""
+    """Computes a run's performance metrics from its result files. If the cluster never started, each metric is NaN."""
     tables = Path(record.run) / "tables"
     metrics = {metric.key: math.nan for metric in METRICS}
     try:
@@ -77,6 +77,9 @@ def _measure_speed(completed: pd.DataFrame, run_end_ns: float, folder: Path, pla
 
     A run on real nodes usually starts with a period without faults, and only that period is measured. Its first part
     gives the latencies, and the rest gives the throughput. Other runs, such as simulated ones, are measured as a whole.
+
+    In that period, the two compared builds take turns to receive load, so that noise from the machine affects both
+    alike.
     """
     start_ns, end_ns = (WARM_UP_NS, float(plan.baseline_ns)) if plan.side else (0.0, run_end_ns)
     measured = completed[completed["start"].between(start_ns, end_ns)]

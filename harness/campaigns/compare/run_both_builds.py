@@ -201,7 +201,8 @@ def _run_both_builds(plan: Plan, spec: ComparisonSpec, runner: PlanRunner) -> li
             records |= {result.cell: result.record for result in pool.poll_results()}
         except KeyboardInterrupt:
             pool.interrupt_jobs()
-    # Each run has created a file to tell the other run that its cluster is ready. These files are no longer needed.
+    # The two builds' runs use marker files to tell each other that their clusters are ready. Both runs have now ended,
+    # so the files are deleted.
     for ready_file in Path(plan.out, plan.name).glob(f".?-{plan.seed}"):
         ready_file.unlink()
     return [records.get(index) or make_interrupted_result(plan) for index in range(len(COMPARISON_SIDES))]

@@ -1,7 +1,7 @@
-"""Decides the outcome of a comparison of two builds, and writes the message that explains it.
+"""Decides whether a tested build (B) passes its comparison with a baseline build (A), and explains why.
 
-Only safety and the user's limits decide the outcome. A comparison is a violation if B broke a guarantee that A kept, or
-if the runs show that B exceeds a limit. A build that is merely slower still passes.
+B fails if it breaks a guarantee that A keeps. B also fails if it exceeds a performance limit that the user has set,
+such as "at most 20 % slower". Without such a limit, a slower build still passes.
 """
 
 from __future__ import annotations
@@ -205,8 +205,8 @@ def _describe_limit_statuses(statuses: Mapping[str, LimitStatus], limits: Mappin
     if undecided := [name for name, status in statuses.items() if status == LimitStatus.UNDECIDED]:
         yield f"more seeds are needed to decide the limit of {join_with_and(undecided)}"
     unmeasured = [metric.key for metric in METRICS if metric.key in limits and metric.name not in statuses]
-    # Tell the user about limits that could not be checked, because no run measured their metric. A single limit for all
-    # metrics is an exception: it is enough if some of the metrics were measured.
+    # Warn if the user has set a performance limit on a metric that no run has measured. If the user has set a limit on
+    # every metric at once, warn only if no metric at all was measured.
     if unmeasured and (not statuses or len(limits) < len(METRICS)):
         yield f"no run has a figure for the limit of {join_with_and(unmeasured)}"
 

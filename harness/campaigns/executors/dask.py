@@ -1,8 +1,8 @@
 """Runs a campaign's jobs on other machines, using workers of dask.distributed.
 
-Splitbrain's source code is sent to the workers along with the jobs. If a worker dies, Dask gives its job to another
-worker, so no job is lost or counted twice. Each worker uses Dask's "resources" feature to say which types of cluster it
-supports.
+Splitbrain's source code is sent to the workers along with the jobs, and identified by its hash. If a worker dies, Dask
+gives its job to another worker, so no job is lost or counted twice. Each worker uses Dask's "resources" feature to say
+which types of cluster it supports.
 """
 
 from __future__ import annotations
@@ -175,7 +175,10 @@ class DaskPool(WorkerPool):
 
 
 def _unpack_run_folder(folder_zip: bytes, campaign_folder: Path) -> Path:
-    """Unzips a run's folder into the campaign's folder, and returns its path. It is renamed if its name is taken."""
+    """Unzips a remote run's results into a new subfolder of `campaign_folder`, and returns that subfolder.
+
+    The subfolder keeps its original name, unless that name is already taken.
+    """
     run_folder = campaign_folder
     with tempfile.TemporaryDirectory(prefix=".new-", dir=campaign_folder.parent) as temporary_folder:
         zipfile.ZipFile(io.BytesIO(folder_zip)).extractall(temporary_folder)

@@ -37,7 +37,10 @@ def run_job_on_worker(source_zip: bytes, digest: str, job_json: bytes, timeout_s
 
 
 def _get_thread_subprocess(source_zip: bytes, digest: str) -> Any:
-    """Returns the current thread's subprocess, which is reused as long as it lives and the source tree is the same."""
+    """Returns the subprocess that runs jobs for the current thread.
+
+    A new subprocess is started if the previous one has exited, or was started with different source code.
+    """
     thread: Any = threading.current_thread()
     process = getattr(thread, "splitbrain", None)
     if process is None or process.poll() is not None or thread.digest != digest:

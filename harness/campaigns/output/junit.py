@@ -1,8 +1,8 @@
-"""Renders a campaign as JUnit XML, which most CI servers can display.
+"""Renders the results of a campaign (a matrix of test runs) as JUnit XML, which most CI servers can display.
 
-Normally each run is one test case. But CI servers track a test by its name, so names must not contain seeds that change
-in every campaign. A configuration with such seeds is therefore a single test case. So is a configuration whose seeds
-are simulated in batches.
+Normally each run is one test case, with its seed in the name. But CI servers track a test by its name, so a changing
+seed would look like a new test every time. If the seeds change, all runs with the same settings therefore form one test
+case. Seeds that are simulated in batches are combined in the same way.
 """
 
 from __future__ import annotations

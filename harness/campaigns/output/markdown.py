@@ -150,5 +150,5 @@ def _escape_github_message(text: str) -> str:
 
 
 def _escape_github_property(text: str) -> str:
-    """Escapes a property of a workflow command, in which colons and commas are special too."""
+    """Escapes a property value, such as a title, for a GitHub Actions workflow command."""
     return _escape_github_message(text).replace(":", "%3A").replace(",", "%2C")
