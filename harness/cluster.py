@@ -4,12 +4,7 @@ The same run loop (`harness/driver/loop.py`) drives real processes, containers a
 to the cluster, so it also works with simulated time. `ClusterTiming` and `ClusterCapabilities` describe how the kinds
 of cluster differ, so the loop needs no special cases.
 
-A cluster only carries out orders. `harness/driver/worker.py` interprets errors, `harness/faults/` chooses the faults,
-and the run loop decides when each fault ends.
-
-Every client is assigned to one node, and stays on that node's side of every partition. Both sides of a partition
-therefore receive requests. When a client is redirected, it uses its own address for the named leader, and ignores the
-address in the response.
+A cluster makes no decisions: `harness/driver/worker.py` interprets errors, and `harness/faults/` chooses the faults.
 """
 
 from __future__ import annotations
@@ -23,6 +18,8 @@ from splitbrain.harness.util.units import SECOND
 
 # These HTTP status codes describe the result of a request, even if the store does not speak HTTP. Do not change the
 # numbers, because they are part of the hash that identifies a simulated run.
+#
+# The run loop never compares these codes. It uses properties such as `OperationAttempt.was_rejected`.
 STATUS_NO_RESPONSE = 0
 STATUS_OK = 200
 STATUS_REDIRECT = 307
@@ -56,10 +53,12 @@ class OperationRequest(msgspec.Struct, frozen=True):
     # Normally, if a node refuses a request or is unreachable, the client tries another node. If `stop_at_refusal` is
     # set, it gives up instead. Tests of adapters use this to be sure that an update was not applied by such a retry.
     stop_at_refusal: bool = False
-    # True for workloads with user-defined invariants. `value` is then a dict of keyword arguments for the adapter, and
-    # the result is recorded as the adapter returned it, in JSON form.
+    # True for workloads with user-defined invariants. The operation's `value` is then a dict of keyword arguments for
+    # the adapter's method. The method's return value goes into the history as JSON, without further conversion.
     passes_values: bool = False
-    is_declared_read: bool = False  # This marks a read of a user-defined workload, whose `f` may have any name.
+    # True if a user-defined workload declares this operation as a read. Users choose the names of their operations, so
+    # the name alone does not show this.
+    is_declared_read: bool = False
 
 
 class OperationAttempt(msgspec.Struct, frozen=True):
@@ -97,7 +96,7 @@ class OperationAttempt(msgspec.Struct, frozen=True):
 
     @property
     def was_unavailable(self) -> bool:
-        """Returns whether the node responded "unavailable", although the adapter reported that as an exception."""
+        """Returns whether the adapter raised an exception after HTTP status 503, leaving the outcome unknown."""
         return not self.definite and self._status_before_adapter_error == STATUS_UNAVAILABLE
 
     @property
@@ -141,8 +140,8 @@ class Trigger(msgspec.Struct, frozen=True):
     """
 
     on: str
-    # Events are counted from the start of the run. A fault cannot end before it has started. So if the event that
-    # should end a fault comes too early, the trigger waits for the next such event during the fault.
+    # Occurrences of the event are counted from the start of the run. A trigger that ends a fault fires only while that
+    # fault is active. If the nth occurrence comes earlier, the trigger waits for the next one during the fault.
     nth: int = 1  # For example, with `nth=2` the trigger fires the second time that the event occurs.
     after: int = 0  # `after` is the delay after the event, in nanoseconds.
     # The deadline for the event, in nanoseconds since the start of the run. With 0, the trigger waits for as long as
@@ -209,9 +208,11 @@ class FaultProgress(msgspec.Struct, frozen=True):
 
     fault: str  # `fault` is the id of the fault.
     phase: FaultPhase
-    at: int  # Nanoseconds by the cluster's clock. The run log stores the time since the run started.
+    # In nanoseconds. A cluster reports its own clock's time, which the run loop converts to time since the run began.
+    at: int
     resolved: dict[str, Any] = {}  # `resolved` holds the actual nodes and links behind targets such as "leader".
-    evidence: dict[str, Any] = {}  # The evidence consists of measurements and reasons, which the report shows.
+    # Details for the report, such as measurements of the fault's effect, or the reason why the fault was skipped.
+    evidence: dict[str, Any] = {}
 
 
 SERVES_AGAIN = "serves-again"
@@ -297,7 +298,7 @@ class ClusterCapabilities(msgspec.Struct, frozen=True):
     `cluster_capabilities` looks it up by the name of the kind of cluster, and not on a `Cluster` object.
     """
 
-    # The same scenario always gives the same run, on every machine.
+    # If set, running the same scenario again gives exactly the same run, on every machine.
     is_deterministic: bool = False
     # If set, `--faults chaos` randomizes more than the faults: also the cluster size, load, network, disks and clocks.
     controls_environment: bool = False
@@ -310,7 +311,7 @@ class ClusterCapabilities(msgspec.Struct, frozen=True):
     reports_corrupted_nodes: bool = False
     # If set, a fault can crash a node at a chosen file system call, such as an fsync.
     has_crash_points: bool = True
-    # A partition blocks all traffic from the moment it is installed, so no probe has to confirm that.
+    # If set, a partition blocks all traffic as soon as it is installed, so the harness need not test the links.
     installs_faults_instantly: bool = False
     # The cluster samples the memory and disk usage of its nodes.
     measures_resources: bool = True
@@ -358,16 +359,25 @@ class Cluster(Protocol):
         """Tries out whether faults of a type can be injected here. Returns the reason if not, and otherwise None."""
 
     def subscribe(self, kinds: frozenset[str]) -> None:
-        """Names the kinds of node events that `poll` must report. Until this is called, it reports all kinds."""
+        """Selects the kinds of node events that `poll` must report. By default, `poll` reports all kinds."""
 
     def submit(self, request: OperationRequest) -> None:
-        """Starts an operation without blocking. Each worker has at most one operation in flight."""
+        """Starts an operation without blocking. Each worker has at most one operation in flight.
+
+        Every client is assigned to one node, and stays on that node's side of every partition. So both sides of a
+        partition receive requests.
+        """
+        # A client follows a redirect by the leader's name, and ignores the address in the response. This keeps the
+        # client on its own network link, where partitions apply to it.
 
     def inject(self, fault: Fault) -> None:
         """Resolves the targets of a fault and starts it without blocking. `poll` reports its progress."""
 
     def heal(self, fault: str) -> None:
-        """Ends the injected fault with this id without blocking. `poll` reports its progress."""
+        """Ends the injected fault with this id without blocking. `poll` reports its progress.
+
+        The run loop decides when a fault ends, because only the loop knows about Ctrl-C and the end of the run.
+        """
 
     def poll(self, until: int) -> list[ClusterReport]:
         """Waits until something has happened or the clock reaches `until`, and returns the reports in order."""

@@ -32,7 +32,7 @@ class Check(StrEnum):
     HEAL = "heal"  # A fault could not be healed.
     INTERRUPTED = "interrupted"  # The user interrupted the run.
     STOPPED = "stopped"  # The run stopped at its first violation, as `--stop-at-violation` requests.
-    ENDED = "ended"  # The run log does not show that the run completed, although nobody asked the run to stop.
+    ENDED = "ended"  # The run ended early, for a reason other than Ctrl-C or `--stop-at-violation`.
     # The violation was expected, because it followed a fault that even a correct store cannot always survive. An
     # example is an fsync that reports success without syncing.
     CONTROL = "control"

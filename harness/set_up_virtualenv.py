@@ -1,7 +1,7 @@
 """Creates this checkout's virtual environments on first use, and installs exactly the locked requirements.
 
-`./splitbrain` calls `prepare_virtualenv` when an environment is missing or outdated. No packages may be installed yet
-at that point, so this module may import only the standard library of Python 3.11.
+`./splitbrain` calls `prepare_virtualenv` when an environment is missing or outdated. That call runs under any Python
+3.11 or newer, outside the environment, so this module may import only the standard library.
 
 pip installs uv, and uv installs everything else, because uv is about forty times faster. The last step writes a stamp
 file that marks the environment as complete. If the setup is interrupted, the stamp is missing and the setup runs again.
@@ -30,10 +30,10 @@ EXIT_INTERRUPTED = 3
 EXIT_INFRASTRUCTURE = 4
 STAMP_FILE = "splitbrain-stamp"
 UNFINISHED_STAMP = "unfinished\n"
-INSTALLER_LOCK_FILE = "installer.lock"
+INSTALLER_LOCK_FILE = "installer.lock"  # pip installs uv from this separate lock file.
 BASE_LOCK_FILE = "run.lock"
-# pip and uv are installed only in the base virtual environment, and install packages into all environments.
-# Every other virtual environment can import the packages of the base environment.
+# The main virtual environment. The other environments can import its packages. They have no pip or uv of their own, and
+# use the copies in this environment.
 BASE_VENV = ".venv"
 INDEX_UNREACHABLE_PATTERN = re.compile(
     r"connection broken|NewConnectionError|ConnectTimeout|ReadTimeout|Max retries|error sending request|dns error"
@@ -80,7 +80,7 @@ class Installer(NamedTuple):
 def find_package_installers(root: Path) -> list[Installer]:
     """Returns the available package installers, uv before pip.
 
-    The base environment of a clone always has both. Outside a clone, they come from the running Python or from PATH.
+    In a git checkout of Splitbrain, `.venv` has both. Otherwise, they come from the running Python or from PATH.
     """
     pythons = [python for python in (_venv_python(root / BASE_VENV), Path(sys.executable)) if python.exists()]
     python_with_pip = next(filter(_has_pip, pythons), None)
@@ -192,7 +192,7 @@ def _find_site_packages(venv: Path) -> Path:
 
 
 def _create_empty_venv(root: Path, venv: Path) -> None:
-    """Creates a virtual environment without packages, except that the base environment gets pip."""
+    """Creates an empty virtual environment. Only the main environment, `.venv`, gets pip."""
     missing = [name for name in ("venv", "ensurepip") if importlib.util.find_spec(name) is None]
     if missing:
         raise SetupError(

@@ -249,13 +249,15 @@ class ClusterUnderTest:
         return future.result()
 
     def _restore_original_value(self, value: Any) -> Any:
-        """Converts a value that was read back to the type that the test wrote, for example "5" back to 5.
+        """Gives a read result the same type as the value that the test wrote. For example, turns "5" into 5.
 
-        Adapters store values as text. Without this conversion, a test could write 5 and read "5", and the checker would
-        report a value that nobody wrote. If a test uses both 5 and "5", both become whichever it used first.
+        Values pass through adapters as text. Without this conversion, a test could write 5 and read "5", and the
+        checker would report a value that nobody wrote. If a test uses both 5 and "5", both become whichever it used
+        first.
         """
         if self._workload.invariants is not None:
-            return value  # Workloads with user-defined invariants do not convert their values to text.
+            # With user-defined invariants, values are never turned into text, so there is nothing to restore.
+            return value
         if isinstance(value, list | tuple):
             return [self._restore_original_element(element) for element in value]
         if value is None or isinstance(value, dict):
@@ -290,8 +292,8 @@ class ClusterUnderTest:
             self._cluster.heal(fault.id)
             self._active_faults.discard(fault.id)
             self._await_fault_phase(fault.id, FaultPhase.HEAL_CONFIRMED, f"the cluster did not recover from {fault.id}")
-        # Restart the recording of the nodes' file system calls, because a crash or power cut may have stopped it. Tests
-        # need the recording to stop a node at a chosen call.
+        # A crash or power cut may have stopped the recording of the nodes' file system calls, so restart it. Without
+        # the recording, a test could not pause a node at a chosen call.
         self.record_crash_points()
 
     def _build_fault(self, name: str) -> Fault:

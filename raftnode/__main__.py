@@ -98,7 +98,10 @@ def find_build(name: str) -> Build:
 
 
 def _validate_tls_files(certificate: str, key: str, authority: str) -> TlsFiles | None:
-    """Checks that all three files can be loaded. Returns None if none of them is given."""
+    """Checks that the TLS certificate, key and CA files can be loaded, and returns their paths.
+
+    Returns None if the user gave no TLS files.
+    """
     if not (certificate or key or authority):
         return None
     files = TlsFiles(certificate, key, authority)

@@ -266,7 +266,10 @@ class Result(msgspec.Struct, frozen=True):
 
 
 class TxnDone(Traced, frozen=True):
-    """Reports whether the conditions held, and the results of the operations in the chosen branch."""
+    """The result of a transaction of the form "if `compare`, run `then`, otherwise run `else`".
+
+    `succeeded` is true if all comparisons held. `results` has one item for each operation that ran.
+    """
 
     succeeded: bool
     results: tuple[Result, ...]

@@ -1,7 +1,8 @@
 """Defines the planted bugs in the Raft protocol, and collects all planted bugs in `BUGS`.
 
 A planted bug is a deliberate, realistic mistake that the tests must find. It is a buggy function that replaces a
-correct one. Some bugs also change timeouts or sizes to trigger more often. Those settings alone break nothing.
+correct one. Some bugs come with special timeouts or sizes, which make the bug show more often. Those settings alone
+break nothing.
 
 The rest of the node knows nothing about bugs, and the correct build is `raftnode.build.CURRENT`. Bugs in the state
 machine, client handling, snapshots and storage are in `planted_store_bugs.py`.
@@ -25,8 +26,8 @@ __all__ = ["BUGS", "Bug"]
 # Settings for elections as in the Raft paper (9.3): timeouts of 150-300 ms, no pre-vote, and nodes vote even while they
 # hear from a leader. An isolated node then keeps raising its term, and forces an election when it reconnects.
 PLAIN_ELECTIONS = Limits(pre_vote=False, sticky=False, election_min=SECOND * 3 // 20, election_max=SECOND * 3 // 10)
-# Settings that enable lease reads with a very short lease. The lease stays safe even if one node's clock runs at half
-# the speed of another node's clock.
+# Settings that enable lease reads and allow for 60 % clock drift. So even a leader whose clock runs at half speed ends
+# its lease before the other nodes can elect a new leader.
 LEASES_WITH_HIGH_DRIFT = Limits(lease_drift=600_000, election_min=SECOND * 3 // 20, election_max=SECOND * 4 // 20)
 # Settings that enable lease reads and assume that all clocks run at nearly the same speed.
 LEASES_WITH_LOW_DRIFT = Limits(lease_drift=110_000, election_min=SECOND * 3 // 20, election_max=SECOND * 4 // 20)
@@ -451,7 +452,7 @@ def config_not_rolled_back(
 @similar_public_bugs("rethinkdb/rethinkdb#5289, etcd-io/raft: an id is used only once")
 @planted(63, RAFT.is_same_incarnation, needs_scenario=True)
 def wiped_node_votes(_recorded_id: int, _reported_id: int) -> bool:
-    """Lets a node vote under its old name after it has lost its disk."""
+    """Lets a node keep voting after it has lost its disk, although it has forgotten its log and its votes."""
     return True
 
 

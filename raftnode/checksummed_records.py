@@ -2,8 +2,10 @@
 
     u32 payload length | u32 checksum | u32 checksum of the previous record | payload          (little-endian)
 
-The checksum is the crc32c of the rest of the record. As in etcd's log, each record also includes the previous record's
-checksum. So recovery notices if a record was lost, duplicated or moved.
+The checksum is the crc32c of the rest of the record, so a record can be recognized at any offset.
+
+As in etcd's log, each record also includes the previous record's checksum. So recovery notices if a record was lost,
+duplicated or moved.
 """
 
 from __future__ import annotations

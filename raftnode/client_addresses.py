@@ -19,7 +19,7 @@ class ClientAddresses(KnownNodes):
     """The nodes that a client knows, with their base URLs."""
 
     def __init__(self, endpoints: Mapping[str, str]) -> None:
-        """Starts with the nodes in `endpoints`, which maps at least one node id to its base URL."""
+        """Stores the initial addresses. `endpoints` maps node ids to base URLs, and must not be empty."""
         super().__init__(endpoints)
         self.urls = {node: url.rstrip("/") for node, url in endpoints.items()}
         self._configured_urls = dict(self.urls)

@@ -39,10 +39,9 @@ def all_voters(configuration: Configuration) -> tuple[str, ...]:
 
 
 def recorded_incarnations(configuration: Configuration) -> dict[str, int]:
-    """Returns the id of each member's data directory, by member name. Omits members whose id is not known.
+    """Returns a map from member names to the ids of their data directories. Unknown ids are left out.
 
-    The result also has the cluster-wide settings, because a configuration stores them in its member list (see
-    `SETTINGS`).
+    The map also has the cluster id and the session limit, because these two settings are stored as fake members.
     """
     return {member.id: member.incarnation for member in configuration.members if member.incarnation}
 
@@ -53,7 +52,7 @@ def cluster_settings(known: Mapping[str, int], configurations: Iterable[IndexedC
     Each setting is read from the newest configuration that contains it. If no configuration does, the setting is taken
     from `known`, which holds the values that this node saw earlier.
 
-    Settings can go missing during a rolling upgrade, because a leader that runs the old release omits them when it
+    Settings can go missing during a rolling upgrade, because a leader of an old release (9a751d1) omits them when it
     changes the voters. The fallback lets the next upgraded leader write them to the log again.
     """
     sources = [known, *(recorded_incarnations(configuration) for _, configuration in configurations)]
@@ -129,12 +128,12 @@ def build_final_configuration(configuration: Configuration) -> Configuration:
 
 
 def add_data_directory_ids(configuration: Configuration, reported: dict[str, int]) -> Configuration:
-    """Returns a copy of the configuration that records the id of each member's data directory.
+    """Returns a copy of the configuration with the data directory ids from `reported` filled in.
 
-    `reported` maps member names to these ids. It may also contain the cluster-wide settings (see `SETTINGS`), which are
-    recorded in the same way. A value that the configuration already has is never replaced.
+    `reported` maps member names to ids. An id that the configuration already has is never replaced.
     """
     members = {member.id: member for member in configuration.members}
+    # `reported` may also hold the cluster id and the session limit, which are stored as fake members (see `SETTINGS`).
     for node_id, incarnation in reported.items():
         member = members.get(node_id, Member(node_id))
         if not member.incarnation:
@@ -143,12 +142,10 @@ def add_data_directory_ids(configuration: Configuration, reported: dict[str, int
 
 
 def _collect_members(sources: Iterable[Configuration], node_ids: Iterable[str]) -> tuple[Member, ...]:
-    """Returns the `Member` records of `node_ids`, taking each from the first configuration in `sources` that has it.
-
-    The records that hold the cluster-wide settings (see `SETTINGS`) are copied too.
-    """
+    """Returns the `Member` records of `node_ids`, taking each from the first configuration in `sources` that has it."""
     members: dict[str, Member] = {}
     for source in sources:
         for member in source.members:
             members.setdefault(member.id, member)
+    # Also keep the cluster id and the session limit, which are stored as fake members (see `SETTINGS`).
     return tuple(members[node_id] for node_id in dict.fromkeys((*node_ids, *SETTINGS)) if node_id in members)

@@ -103,7 +103,8 @@ def recover(
     - `configuration` applies until the log contains a configuration. It is empty for a node that joins a cluster.
     - `draw_timeout(term, attempt)` returns an election timeout in nanoseconds.
     - `entries` are the log entries after `base`, and `loaded` is the node's snapshot, if it has one.
-    - `life` counts how often the node has started. It keeps request ids unique across restarts.
+    - `life` counts how often the node has started. It keeps request ids unique across restarts, so that a reply from
+      before a restart is not mistaken for a reply to a new request.
     - `incarnation` is the id of the data directory, or 0 for none.
     - `promised` is how many nanoseconds the node must wait before it votes. A leader's lease from before the restart
       may still be running until then.
@@ -135,7 +136,7 @@ def _restore_snapshot(core: Core, loaded: Loaded) -> None:
     core.newest_snapshot_index = last.index
     if not core.rules.should_keep_log_after_snapshot(core.log.term_at(last.index), last.term):
         # The log does not contain the snapshot's last entry, so discard the log. This happens if the node stored a
-        # snapshot from the leader, and then crashed before it discarded its old log.
+        # snapshot from the leader, and then crashed before it discarded its old log (figure 13).
         replace_log_with_snapshot(core, last)
         core.configurations = [loaded.snapshot.configured]
     core.state = core.machine.restore_state(State(), loaded.data, loaded.sessions)
@@ -302,8 +303,8 @@ def _accept_leader(core: Core, message: AppendEntries | InstallSnapshot | Timeou
         settings = core.known
         reason = _LOST_DISK
     else:
-        # This node has no record of the sender, so the two cluster ids must be compared. Read this node's cluster id
-        # from its oldest configuration, which is committed. An id in a later one could still be overwritten.
+        # The sender is unknown, so it may belong to another cluster. To check that, use the cluster id in this node's
+        # committed configuration. An id that is not committed yet could still be overwritten.
         settings = recorded_incarnations(core.configurations[0][1])
         reason = _FOREIGN_CLUSTER
     if core.rules.may_follow_leader(known_incarnation, message.incarnation, settings.get(ORIGIN, 0), message.origin):
@@ -313,7 +314,7 @@ def _accept_leader(core: Core, message: AppendEntries | InstallSnapshot | Timeou
 
 
 def _report_ignored_peer(core: Core, peer: str, incarnation: int, reason: str) -> None:
-    """Logs a warning that a peer's messages are ignored. Repeats it only if the peer gets a new data directory."""
+    """Warns that this node ignores a peer's messages. Warns only once for the same peer and data directory."""
     if core.ignored_peers.get(peer) != incarnation:
         core.ignored_peers[peer] = incarnation
         emit_protocol_event(core, "ignored", term=core.term, peer=peer, why=reason)
@@ -392,8 +393,8 @@ def _on_append_reply(core: Core, message: AppendReply, now: int) -> None:
         replication.on_append_reply(core, now, message)
         if core.unacked_rounds:
             reads.renew_lease(core, now)
-        # During a leadership transfer, send TimeoutNow if this reply shows that the new leader has caught up. Do not
-        # send it after the transfer's deadline, because the transfer is about to be aborted.
+        # During a leadership transfer, send TimeoutNow once the chosen follower has caught up. Skip this after the
+        # transfer's deadline, because the transfer is about to be aborted.
         if core.handover is not None and now < core.handover.deadline:
             leader_transfers.on_append_reply(core, core.handover, message.follower)
 

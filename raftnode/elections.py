@@ -200,8 +200,8 @@ def _must_withhold_vote(core: Core, now: int, *, pre: bool) -> bool:
     heard_at = core.heard_at
     if core.role == LEADER:
         heard_at, _ = last_quorum_and_disk_contact(core, now)
-    # A leader's lease assumes that its followers do not vote soon after a heartbeat. So with leases enabled, a recent
-    # heartbeat blocks the vote even if this node has since forgotten who the leader is.
+    # Normally, a node that knows of no leader is free to vote. With leases, it must still wait for an election timeout
+    # after the last heartbeat, because the sender of that heartbeat may still hold a lease.
     may_have_leader = core.leader != "" or core.limits.lease_drift > 0
     if not core.limits.sticky or not may_have_leader:
         return False
@@ -278,8 +278,8 @@ def _become_leader(core: Core, now: int) -> None:
 def check_quorum(core: Core, now: int) -> None:
     """Steps down if the leader has not heard from a quorum for too long, or if its disk hangs (thesis 6.2).
 
-    Such a leader cannot commit entries. If it stayed leader, its heartbeats could keep the other nodes from electing a
-    leader that can.
+    Such a leader may already have been replaced. If not, it cannot commit entries, but its heartbeats could keep the
+    other nodes from electing a new leader.
     """
     core.quorum_contact_at, reason = last_quorum_and_disk_contact(core, now)
     limit_ns = core.limits.check_quorum
@@ -292,10 +292,12 @@ def check_quorum(core: Core, now: int) -> None:
 
 
 def last_quorum_and_disk_contact(core: Core, now: int) -> tuple[int, str]:
-    """Returns (time, reason): the last time when both a quorum and the leader's disk were known to respond.
+    """Returns (time, reason) for deciding whether the leader must step down.
 
-    The time is in nanoseconds and never decreases. The reason is a log message that names the quorum or the disk,
-    whichever has been silent for longer.
+    The leader needs both a quorum and a working disk. So the time is the last contact with a quorum, or the start of
+    the oldest unfinished disk write if that is earlier. It is in nanoseconds and never decreases.
+
+    The reason is a log message that blames either the quorum or the disk.
     """
     contacts = {peer: progress.contact_at for peer, progress in core.progress.items()}
     contacts[core.id] = now

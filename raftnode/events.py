@@ -3,8 +3,10 @@
 Each line is an object {"v", "t", "node", "kind", ...}, where `t` is the host's monotonic clock in nanoseconds.
 
 The server writes all lines from one iteration of its event loop in one call. So several nodes can share a file without
-mixing up their lines. The server writes the lines before it sends messages or writes to its log. So even after `kill
--9`, everything that the node did is on record, unless the reader of a pipe has fallen behind.
+mixing up their lines.
+
+An event is written before its effects reach the disk or a peer. So `kill -9` cannot lose an event whose effects are
+visible to others, unless the reader of a pipe has fallen behind.
 
 Most events come from the Raft logic. The server adds `ready`, `torn-tail` and `stopping`, and `event_log_writer.py`
 adds warnings about missing lines.

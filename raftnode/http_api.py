@@ -114,8 +114,9 @@ def read_call(call: Call) -> Asked | LocalRequest | HttpAnswer:
         if route.is_local:
             return _parse_local_request(call, route, parameters)
         payload = _parse_payload(call, route, key, parameters)
-        # Only writes use the Idempotency-Key header.
-        # Reads need no deduplication, and POST /sessions has no session yet.
+        # The Idempotency-Key header holds a session id and a sequence number, which let the cluster detect a retried
+        # write. Reads are safe to repeat without it. POST /sessions cannot use it, because the client has no session id
+        # yet.
         identity = None
         if route.accepts_idempotency_key:
             identity = _parse_idempotency_key(call.idempotency_key)

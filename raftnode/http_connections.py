@@ -33,8 +33,8 @@ MAX_PIPELINED_REQUESTS = 32  # reading pauses while a connection has more reques
 MAX_BUFFERED_BYTES = 256 * 1024 * 1024
 MAX_CONTENT_LENGTH_DIGITS = 18
 BACKLOG = 1024
-# The node accepts at most this many connections per iteration of the event loop. A higher limit would waste `accept`
-# calls, because usually only one client is waiting.
+# The node accepts at most this many connections per iteration of the event loop. The limit is low because a single new
+# client can trigger this many `accept` calls, and all but one are then wasted.
 ACCEPTS_PER_ITERATION = 4
 
 _STATUS_LINES = {
@@ -190,8 +190,8 @@ class RequestReader:
         self._body_parts: list[bytes] = []
         self._body_bytes = 0
         self._parsed_header_bytes = 0  # the total size of the URL and the headers parsed so far
-        # The bytes received for headers (or trailers) that the parser has not finished yet. This count enforces the
-        # size limit. A socket read is counted only if it contains nothing but headers.
+        # The approximate size of the unfinished headers or trailers, in bytes, for enforcing the size limit. It
+        # includes only socket reads that consist entirely of header bytes.
         self._fed_header_bytes = 0
 
     def on_url(self, part: bytes) -> None:

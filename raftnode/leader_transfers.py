@@ -55,7 +55,10 @@ def _start_transfer(core: Core, token: int, target: str, now: int) -> None:
 
 
 def _choose_transfer_target(core: Core) -> str:
-    """Returns the voter with the highest match index, or "" if there is none. The latest reply breaks a tie."""
+    """Returns the voter with the highest match index, or "" if there is none.
+
+    If several voters are tied, returns the one that replied to the leader most recently.
+    """
     peers = [peer for peer in core.voters if peer in core.progress]
     return max(peers, key=lambda peer: (core.progress[peer].match, core.progress[peer].contact_at), default="")
 

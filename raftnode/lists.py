@@ -1,8 +1,8 @@
 """Provides `Grown`, an immutable list with cheap appends, for the values that clients append to.
 
-Stored values must be immutable, because log entries, responses and snapshots share them. But copying a list of a
-million elements on every append would stall the node for milliseconds. So a `Grown` list consists of chunks. An append
-copies only the last chunk, and shares the other chunks with the old list.
+Stored values must be immutable, because log entries, responses, snapshots and transaction rollbacks share them. But
+copying a list of a million elements on every append would stall the node for milliseconds. So a `Grown` list consists
+of chunks. An append copies only the last chunk, and shares the other chunks with the old list.
 """
 
 from __future__ import annotations
@@ -30,8 +30,8 @@ class Grown:
     def __init__(
         self, head: list[Any], full_chunks: tuple[list[Any], ...] = (), tail: list[Any] | None = None, size: int = 0
     ) -> None:
-        # The list's initial elements, before any append. They are not split into chunks, because they come from one
-        # request or one small part of a snapshot, and so are few.
+        # The elements that the list had before the first append. One plain list is enough for them, because a single
+        # request or snapshot part cannot hold very many.
         self._head = head
         self._full_chunks = full_chunks
         self._tail = tail or []

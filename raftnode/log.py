@@ -126,8 +126,8 @@ class Log:
     def chain(self) -> Sequence[bytes]:
         """Returns one hash for each log index from `base` on. Each hash covers all entries up to its index.
 
-        The result is the log's own list and not a copy. The simulator can therefore keep it, and use it to compare the
-        logs of the nodes cheaply after every step.
+        The result is not a copy, so it stays up to date as the log changes. The simulator relies on this to compare the
+        nodes' logs cheaply after every step.
         """
         return self._digests
 

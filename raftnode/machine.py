@@ -113,11 +113,9 @@ def cached_answer(session: Session, sequence: int, proposed: bool) -> Answer | N
 
     Returns None for a new request. A session stores only its last response, so a retry of an older request gets an
     error.
-
-    `proposed` means that the leader has just received the request and has not logged it yet. The function then always
-    returns None. Retries cannot be detected reliably at that point, because the original request may not be applied
-    yet.
     """
+    # `proposed` means that the leader has not logged the request yet. That is too early to detect a retry, because the
+    # original request may be in the log without having been applied.
     if proposed or sequence > session.sequence:
         return None
     if sequence == session.sequence and session.answer is not None:
@@ -399,12 +397,9 @@ def _count_response_bytes(data: SortedStore, value: Value) -> int:
 
 
 def json_size(value: Value) -> int:
-    """Returns the size of a value as JSON, in bytes. Null, booleans and numbers are so small that they count as 0.
-
-    Encoding a very long list just to measure it would be slow. So a `Grown` list tracks its own size.
-    """
+    """Returns the size of a value as JSON, in bytes. Null, booleans and numbers are so small that they count as 0."""
     if value is None or type(value) in {bool, int, float}:
         return 0
     if type(value) is Grown:
-        return value.size
+        return value.size  # A list that grows by appends tracks its own size, because encoding it could be slow.
     return len(_encode(value))

@@ -8,8 +8,10 @@ Each step of a change is a log entry, which takes effect as soon as it is in the
 
 Adding or removing a single voter takes the same steps, so there is only one algorithm to get right.
 
-A leader that is being removed keeps leading until C_new is committed, but does not count towards its majority (thesis
-4.2.2). Any node that is being removed may start elections until then, because the cluster may need it as leader.
+A leader that is being removed steps down only once C_new is committed, and does not count towards the majority of C_new
+(thesis 4.2.2). A node may start elections until it knows that its removal is committed, because it may be needed.
+
+A node also handles messages from nodes outside its configuration, because its own log may be out of date.
 """
 
 from __future__ import annotations
@@ -84,7 +86,8 @@ def drop_cancelled_requests(core: Core, tokens: tuple[int, ...]) -> None:
 def on_step_down(core: Core) -> None:
     """Abandons the membership change in progress when the leader steps down.
 
-    If the joint configuration is already in a log, the outcome is unknown, because the next leader may finish it.
+    If the joint configuration was already appended, the next leader may still complete the change. The client is then
+    told that the outcome is unknown.
     """
     change = core.changing
     if change is not None:
@@ -93,7 +96,7 @@ def on_step_down(core: Core) -> None:
 
 
 def add_session_limit_to_request(core: Core, request: Request) -> Request:
-    """Adds the maximum number of sessions to a request that opens a session, so that all replicas use the same limit.
+    """Writes the cluster's session limit into an "open session" request, so that all replicas use the same limit.
 
     The limit is stored in the sequence number field, which this kind of request does not use. A new field would break
     nodes of an old release (9a751d1), which could not decode it.
@@ -112,7 +115,7 @@ def advance_membership_change(core: Core, now: int) -> None:
     if core.configured_at > core.commit:
         return
     if core.handover is not None:
-        return  # The log must not grow during a leadership transfer (thesis 3.10), so leave this to the next leader.
+        return  # The log must not grow during a leadership transfer (thesis 3.10), so the membership change must wait.
     if core.changing is not None and not core.changing.entered_joint:
         _advance_catch_up(core, core.changing, now)
     elif core.commit < core.first_of_term:
@@ -174,7 +177,8 @@ def _enter_joint(core: Core, change: MembershipChange) -> None:
 def _record_incarnations(core: Core) -> None:
     """Writes the id of each voter's data directory to the log, so that a voter with a wiped disk can be recognized.
 
-    The first such entry also stores the cluster-wide settings, taken from the first leader's options.
+    Also writes the cluster id and the session limit if they are missing. In a new cluster, the first leader chooses
+    both.
     """
     reported = {peer: progress.incarnation for peer, progress in core.progress.items() if progress.incarnation}
     if core.incarnation:
@@ -186,7 +190,7 @@ def _record_incarnations(core: Core) -> None:
     recorded = config.recorded_incarnations(core.configuration)
     names = (*core.configuration.voters, *config.SETTINGS)
     unrecorded = {name: reported[name] for name in names if name in reported and name not in recorded}
-    # Clear the flag, because the next lines append all known data directory ids that the log still lacks.
+    # No known data directory id will be missing from the log after the append below.
     core.has_unrecorded_ids = False
     if unrecorded:
         _append_configuration(core, config.add_data_directory_ids(core.configuration, unrecorded))
@@ -211,7 +215,7 @@ def drop_superseded_configurations(core: Core) -> None:
     """Forgets old cluster configurations once a newer one is committed and applied."""
     configurations = core.configurations
     # Keep each configuration until the next one is applied, because a snapshot needs the configuration at the applied
-    # index. The commit index is a second bound, because a deliberately buggy node may apply uncommitted entries.
+    # index. Also wait until the next one is committed, because a deliberately buggy node may apply entries too early.
     bound = min(core.applied, core.commit)
     while len(configurations) > 1 and configurations[1][0] <= bound:
         del configurations[0]

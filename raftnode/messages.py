@@ -548,7 +548,9 @@ class Persist(msgspec.Struct, frozen=True, gc=False):
     hard_state: HardState
     first: int = 0
     entries: tuple[Entry, ...] = ()
-    before: Base = NO_LOG  # The index, term and digest of the entry before `first`. Unused if `first` is 0.
+    # The index and term of the log entry just before the new entries, and a hash of the log up to there. Unused if only
+    # the term and vote are written.
+    before: Base = NO_LOG
     anew: bool = False
     compacted: int = 0  # A durable snapshot includes the entries up to this index, so they may be deleted.
 

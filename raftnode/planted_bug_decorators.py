@@ -76,9 +76,9 @@ def planted(
 
 
 def _find_record_field_of(function: object) -> tuple[str, str]:
-    """Returns the two attribute names under which a `Build` holds a function.
+    """Finds where a function is stored in a `Build`, the object that holds a node's replaceable functions.
 
-    For example, the result for `build.rules.may_vote` is ("rules", "may_vote").
+    For example, for the function `build.rules.may_vote`, the result is ("rules", "may_vote").
     """
     for record_name, record in CORRECT_RECORDS.items():
         for field in fields(record):

@@ -167,7 +167,7 @@ def read_before_noop(commit_index: int, _first_index_of_term: int) -> int:
 @similar_public_bugs("etcd-io/etcd#20418, #21399, etcd-io/raft#397")
 @planted(28, RAFT.is_read_confirmed, SLOW_STEP_DOWN)
 def read_round_reused(quorum: Quorum, voter_sets: VoterSets, rounds: Mapping[str, int], required_round: int) -> bool:
-    """Confirms leadership for a read with heartbeats that were sent before the read arrived."""
+    """Accepts replies to old heartbeats as proof of leadership, although those heartbeats predate the read."""
     return quorum_value(quorum, voter_sets, rounds) >= required_round - 1
 
 
@@ -176,7 +176,7 @@ def read_round_reused(quorum: Quorum, voter_sets: VoterSets, rounds: Mapping[str
 @similar_public_bugs("tikv/tikv#6340 (similar)")
 @planted(29, RAFT.is_read_ready, SLOW_REPLICATION, bare=True)
 def follower_read_no_wait(_applied: int, _index: int) -> bool:
-    """Serves a read on a follower before it has applied the log up to the read's index."""
+    """Lets a follower serve a read too early, before the follower has applied the log up to the read index."""
     return True
 
 
@@ -200,7 +200,7 @@ def reply_by_index(_waiter_term: int, _entry_term: int) -> bool:
 @similar_public_bugs("sofastack/sofa-jraft#1071")
 @planted(64, HONEST.timed_out, Limits(check_quorum=8 * SECOND, request_timeout=SECOND // 5), bare=True)
 def timeout_says_no(request: Asked) -> HttpAnswer:
-    """Reports a request that was not committed in time as a definite failure."""
+    """Wrongly tells the client that a timed-out request had no effect, although it may still be committed."""
     del request
     return error_response(504, "timeout", "not committed in time", definite=True)
 
@@ -254,8 +254,8 @@ def txn_in_two_entries(entry: Entry) -> tuple[Entry, ...]:
         return (entry,)
     first, rest = txn.then[:1], txn.then[1:]
     other_compares = tuple(compare for compare in txn.compares if compare.key != first[0].key)
-    # The first operation has moved to its own log entry, so put a read in its place. The client's response is built
-    # from the remaining entry, and the node would crash if that entry had one result too few.
+    # This bug splits a transaction into two log entries, and the client's response comes from the second. The response
+    # needs one result per operation, or the node crashes. So a read stands in for the operation in the first entry.
     second = Txn(other_compares, (Get(first[0].key), *rest), txn.otherwise)
     return (Entry(entry.term, Txn(txn.compares, first)), Entry(entry.term, second, entry.identity))
 

@@ -4,7 +4,8 @@ A read waits for three conditions:
 
 1. An entry of the leader's term is committed, so the leader's commit index is up to date.
 2. A majority has acknowledged heartbeats that were sent after the read arrived, so there was no newer leader.
-3. The state machine has applied the log up to the leader's commit index at the time of the read.
+3. The state machine has applied the log up to the read index: the leader's commit index when the read arrived, or the
+   first entry of the leader's term if that is later.
 
 Leases (thesis 6.4.1) let the leader skip the second condition. They are off unless `Limits.lease_drift` is set. With
 leases, each follower promises not to vote for a while after each heartbeat, even if it restarts. While a majority is
@@ -94,7 +95,7 @@ def on_read_index(core: Core, message: ReadIndex, now: int) -> None:
 
 
 def on_read_index_reply(core: Core, message: ReadIndexReply) -> None:
-    """Handles a ReadIndexReply. The waiting reads are served once this node has applied the log up to its index."""
+    """Handles the leader's ReadIndexReply, which says how far this node must apply the log before serving a read."""
     reads = core.tickets.pop(message.ticket, [])
     if message.index == REJECTED_INDEX:
         _fail_reads(core, reads)
@@ -122,8 +123,8 @@ def renew_lease(core: Core, now: int) -> None:
     leader_period_ns = core.limits.election_min
     while core.unacked_rounds:
         round_, sent_at = core.unacked_rounds[0]
-        # Each follower reports how long it will refuse to vote, measured on its own clock. A follower with leases
-        # disabled, or of an old release (9a751d1), reports 0 and so does not count towards the lease.
+        # Each follower reports how long it will refuse to vote, measured on its own clock. A follower that reports 0
+        # does not count towards the lease. It either has leases disabled, or runs an old release (commit 9a751d1).
         periods_ns = {
             peer: rules.voter_no_vote_period(progress.no_vote_period_ns, leader_period_ns)
             for peer, progress in core.progress.items()

@@ -75,26 +75,27 @@ class FollowerProgress:
     next: int = 1  # The index of the next entry to send. Invariant: next > match.
     # True while the leader searches for the point where the logs match, one message at a time (thesis 10.2.1).
     probing: bool = True
-    # While the leader searches for the point where the logs match, it sends one AppendEntries at a time. This is True
-    # while the leader waits for the reply. Delayed replies to older messages must not change `next` meanwhile.
+    # True while the leader waits for the reply to an AppendEntries that tests where the logs match. During that wait,
+    # delayed replies to older messages must not change the next index to send.
     probe_sent: bool = False
     in_flight: deque[int] = field(default_factory=deque)  # The last log index of each unacknowledged AppendEntries.
     commit_sent: int = 0
     round_sent: int = 0
     round_acked: int = 0  # The latest heartbeat round that the follower has acknowledged in this term.
-    # After each heartbeat, this follower refuses to vote for this long. The leader uses it to compute its lease, which
-    # must end before a majority can vote again.
+    # How long this follower refuses to vote after each heartbeat. The leader's lease must end before a majority can
+    # vote again.
     no_vote_period_ns: int = 0
     contact_at: int = 0  # The time of the follower's last reply, in nanoseconds.
     incarnation: int = 0  # The id of the follower's data directory, or 0 if it has not reported one.
 
     # The snapshot that is being sent, because the entries that the follower needs have been compacted.
     snapshot: Snapshot | None = None
-    # The number of the snapshot part that the follower needs next. While the leader does not know that yet, the field
-    # holds the total number of parts, which is one past the last valid number.
+    # Snapshots are sent in parts, counted from 0. This is the part that the follower needs next. Until the follower has
+    # replied, the value is one past the last part.
     offset: int = 0
-    # The number of the next snapshot part to send. Parts from `offset` to `next_part - 1` are sent but unacknowledged.
-    # The special value "total parts + 1" means that the leader is waiting for the follower to say which part it needs.
+    # The next snapshot part to send. For example, with `offset` 2 and `next_part` 5, parts 2 to 4 are in flight.
+    #
+    # While the leader waits to hear which part the follower needs, the value is the number of parts plus 1.
     next_part: int = 0
     # Detects lost snapshot parts. This is the sequence number of the first heartbeat sent after the latest parts. If
     # the follower replies to that heartbeat without having acknowledged the parts, the leader sends them again.
@@ -106,8 +107,8 @@ class FollowerProgress:
     # If the follower rejects an entry that it had acknowledged, it may have lost data. To make sure, the leader sends
     # another AppendEntries. This is the sequence number of that message, or 0 if no such check is running.
     recheck_round: int = 0
-    # Normally 0. If the follower has lost acknowledged entries, this is the last index that it had acknowledged. It is
-    # reset to 0 once the follower has received those entries again.
+    # The follower's match index before the follower lost data, or 0 if no data is lost. The leader resets this field
+    # once the follower has the lost entries again.
     lost_index: int = 0
 
 
@@ -120,7 +121,7 @@ class UnconfirmedRead:
     """
 
     index: int
-    round: int
+    round: int  # A quorum must acknowledge this round of heartbeats, which is sent after the read arrived.
     token: int = 0
     query: Query | None = None
     follower: str = ""
@@ -144,7 +145,8 @@ class LeadershipTransfer:
 class CatchUp:
     """Tracks the rounds of replication in which a future voter catches up (thesis 4.2.1). Times are nanoseconds."""
 
-    # The leader's last log index when the current round began. The round ends when the new node has reached it.
+    # A new node catches up in rounds. The current round ends when the node has the log up to this index, which was the
+    # leader's last index when the round began.
     end_index: int
     round_started_at: int
     contact_at: int
@@ -199,7 +201,7 @@ class Core:
     # Maps each node's name to the recorded id of its data directory. A node that reports a different id has lost its
     # disk. The cluster-wide settings are stored here too, under special keys (`SETTINGS` in `configuration.py`).
     known: dict[str, int] = field(default_factory=dict)
-    # True if the leader may still have to append a voter's data directory id, or a cluster-wide setting, to the log.
+    # True if the log may still lack the cluster id, the session limit, or the id of a voter's data directory.
     has_unrecorded_ids: bool = False
     # The peers that this node ignores because they lost their disk or belong to another cluster. The values are their
     # data directory ids. They are kept so that the node logs only one warning per peer and directory.
@@ -269,7 +271,9 @@ class Core:
     first_of_term: int = 0  # The index of this term's no-op entry.
     heartbeat_at: int = 0
     leader_since: int = 0
-    quorum_contact_at: int = 0  # The last time at which the leader had heard from both a quorum and its own disk.
+    # When the leader last heard from a quorum. If a disk write has been pending for longer, this is the write's start
+    # time.
+    quorum_contact_at: int = 0
     quorum_check_at: int = 0  # The earliest time at which the leader might have to step down for lack of a quorum.
     match_changed: bool = False  # A match index has changed since `advance_commit_index` last ran.
     needs_broadcast: bool = False  # True if the leader may have something new to send to its followers.
@@ -342,7 +346,7 @@ def emit_durable_state_event(core: Core, now: int) -> None:
     This event is logged periodically, and after every new term or vote.
     """
     if core.hard_state_persist > core.persisted:
-        return  # Wait until the current term and vote are on disk, or the event would report them too early.
+        return  # Do not report the current term and vote as durable until they are on disk.
     core.hard_state_persist = 0
     core.durable_event_at = now + DURABLE_EVENT_INTERVAL_NS
     last = min(core.durable, core.log.last_index)
@@ -431,11 +435,14 @@ def activate_configuration(core: Core) -> None:
 
 def _switch_configuration(core: Core, configuration: Configuration) -> None:
     core.configuration = configuration
-    core.lease_end = -NEVER  # End the lease, because new voters might elect another leader at any time.
+    # End the leader's lease. It relied on a majority of the old voters promising not to vote, and a majority of the new
+    # voters may have made no such promise.
+    core.lease_end = -NEVER
     if core.removed_at and core.configured_at > core.removed_at:
         core.removed_at = 0
         core.problems.pop(core.id, None)
-    # Drop the operator warnings about nodes that have left the cluster, but keep any warning about this node.
+    # Stop reporting problems of nodes that have left the cluster. Keep this node's own problem, because that may be the
+    # message that this node was removed.
     members = {core.id, *everyone(configuration)}
     core.problems = {node_id: problem for node_id, problem in core.problems.items() if node_id in members}
     core.voter_sets = core.rules.voter_sets(configuration)
@@ -474,10 +481,10 @@ def emit_configuration_event(core: Core) -> None:
 
 
 def append_disk_write_and_log_events(core: Core, now: int) -> None:
-    """Finishes the list of actions that the Raft core returns to the server after handling an event.
+    """Adds a disk write and event reports to the actions that the server must perform after a step.
 
-    If persistent state has changed, a disk write goes at the front of the list. If entries were appended or committed,
-    lines for the event log go at the end.
+    If the term, the vote or the Raft log has changed, a disk write becomes the first action. If entries were appended
+    or committed, reports of those events become the last actions.
     """
     log = core.log
     effects = core.effects

@@ -82,9 +82,10 @@ def propose_command(core: Core, request: Request, command: Command) -> None:
 
 
 def _find_cached_answer(core: Core, identity: Identity | None) -> Answer | None:
-    """A hook for a deliberate bug that looks for retried requests too early, before they are added to the log.
+    """Returns the stored response to a retried request, or None. On a correct node, the result is always None.
 
-    On a correct node, this always returns None. A correct node detects a retry only when it applies the request.
+    This runs before the request is added to the log, which is too early to detect retries reliably. The function exists
+    only so that a deliberate bug can make that mistake.
     """
     if identity is None:
         return None
@@ -195,7 +196,7 @@ def _acknowledge_entries(core: Core, message: AppendEntries, match: int) -> None
                 core.effects.pop()
                 match = max(match, previous.match)
                 round_ = max(round_, previous.round)
-    # Reply with the request's term, and not with this node's term. Then a leader of a later term cannot mistake the
+    # Reply with the request's term. Leaders ignore replies from earlier terms, so a later leader cannot mistake this
     # reply for an acknowledgement of its own entries.
     response = AppendReply(message.term, core.id, True, match, 0, 0, round_, core.incarnation, core.no_vote_period_ns)
     persist = core.rules.required_persist(ACKNOWLEDGEMENT, core.issued, core.dirty)
@@ -278,7 +279,7 @@ def _on_rejection(core: Core, progress: FollowerProgress, message: AppendReply) 
     """Moves the follower's next index back, unless the rejection is stale."""
     rejected = message.match
     if not message.hint_index:
-        return  # The follower rejected an old message because its term was stale, without comparing the logs.
+        return  # The rejected message had a stale term, so the follower did not compare the logs.
     if rejected and rejected == progress.match:
         _check_for_lost_entries(core, progress, message)
         return
@@ -357,7 +358,10 @@ def advance_commit_index(core: Core) -> None:
 
 
 def apply_entries(core: Core) -> None:
-    """Applies committed entries in order, up to the limits for one step, and replies to the clients that wait."""
+    """Applies committed entries in order, and replies to the clients that wait for them.
+
+    Each call applies a limited amount, so a long backlog takes several calls.
+    """
     last = core.log.last_index
     target = core.rules.last_index_to_apply(core.commit, last)
     if target > last:

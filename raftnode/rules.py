@@ -65,9 +65,9 @@ def active_configuration(configurations: Sequence[IndexedConfiguration], _commit
 def configurations_after_truncation(
     configurations: list[IndexedConfiguration], truncated_from: int
 ) -> list[IndexedConfiguration]:
-    """Undoes the membership changes whose log entries were truncated (thesis 4.1).
+    """Returns the list of cluster configurations without those whose log entries were truncated (thesis 4.1).
 
-    The first item of `configurations` is never removed, because the node has already applied that configuration.
+    The oldest configuration is always kept, because the node has already applied it.
     """
     later = [(index, configuration) for index, configuration in configurations[1:] if index < truncated_from]
     return configurations[:1] + later
@@ -131,14 +131,17 @@ def may_follow_leader(recorded_id: int, reported_id: int, local_cluster_id: int,
     A node that loses its disk gets a new data directory id. `reported_id` is the directory id that the leader sent, and
     `recorded_id` is the id that this node has on record for the leader. 0 means unknown.
     """
-    # Follow a leader that still has its data directory. An old release (9a751d1) sends no id, and is followed too.
+    # If the directory ids match, the leader has not lost its disk, so follow it. A leader of an old release (9a751d1)
+    # sends no id and cannot be checked, so follow that leader too.
     if reported_id in {0, recorded_id}:
         return True
     if recorded_id:
-        # The leader has lost its disk, so it may lack committed entries (figure 2). Follow it only if it knows this
-        # cluster's id. In that case it has rejoined properly, and this node has just not heard about that yet.
+        # The leader has lost its disk. If its voters have lost theirs too, it may lack committed entries (figure 2).
+        #
+        # A wiped node also forgets the cluster id, and relearns it only by rejoining the cluster. So follow the leader
+        # only if it has the right cluster id. This node then just lacks the log entry that added the leader again.
         return local_cluster_id == leader_cluster_id != 0
-    # This node has no record of the leader. Follow it as a new member, unless it belongs to another cluster.
+    # An unknown leader may have joined recently. Follow it, unless its cluster id shows that it leads another cluster.
     return local_cluster_id in {0, leader_cluster_id}
 
 
@@ -178,7 +181,8 @@ def hears_leader(leader_heard_at: int, now: int, min_election_timeout: int, _is_
 def same_attempt(reply_round: int, current_round: int) -> bool:
     """Checks that a vote belongs to the current election attempt.
 
-    A vote from an earlier attempt is stale: the voter may have heard from a leader since then (thesis 9.6).
+    An older pre-vote must not count. The voter may have heard from a leader since then, and would now refuse (thesis
+    9.6).
     """
     return reply_round == current_round
 
@@ -197,10 +201,10 @@ def may_remain_leader(last_contact: int, now: int, limit: int) -> bool:
 
 
 def last_contact(quorum_replied_at: int, disk_replied_at: int) -> int:
-    """Returns the earlier of two times: the last reply from a quorum, and the last response from the leader's disk.
+    """Returns the earlier of the last contact with a quorum and the last contact with the leader's own disk.
 
-    A leader should step down if either one stays silent, because it needs both to commit entries (thesis 6.2;
-    hashicorp/raft#503).
+    A leader needs both a quorum and its disk to commit entries. So a hung disk must make it step down, just like a lost
+    quorum (thesis 6.2; hashicorp/raft#503).
     """
     return min(quorum_replied_at, disk_replied_at)
 
@@ -255,9 +259,10 @@ def accepts_leader_term(leader_term: int, local_term: int) -> bool:
 
 
 def leader_has_committed_entry(local_term: int | None, leader_term: int) -> bool:
-    """Checks that a committed entry has the same term in the leader's log (figure 3, leader completeness).
+    """Checks that the leader agrees with an entry that this follower has committed (figure 3, leader completeness).
 
-    The check passes if `local_term` is None, which means that this node has compacted the entry.
+    The entry must have the same term on both nodes. If the follower has compacted the entry, `local_term` is None and
+    the check passes.
     """
     return local_term in {None, leader_term}
 
@@ -326,7 +331,7 @@ def next_index_after_rejection(match: int, rejected: int, hint: int) -> int:
 
 
 def is_reply_term_current(reply_term: int, local_term: int) -> bool:
-    """Ignores replies from earlier terms, which say nothing about the follower's current log (section 5.1)."""
+    """Returns False for a reply from an earlier term, because the follower's log may have changed since (5.1)."""
     return reply_term >= local_term
 
 
@@ -454,10 +459,10 @@ def lease_start(sent_at: int, _acknowledged_at: int) -> int:
 
 
 def patience(min_election_timeout: int, withholds_votes: bool, max_clock_drift: int) -> int:
-    """Returns the length of a follower's promise not to vote, which it makes at each heartbeat.
+    """Returns how long a follower promises not to vote after each heartbeat. Leader leases rely on this promise.
 
-    Leader leases rely on this promise, so it must hold even across a restart. A node with leases disabled may vote
-    right after a restart. Such a node can promise nothing, so the result is 0.
+    The result is 0 if leases are disabled on this node. Such a node does not wait before voting after a restart, so it
+    could not keep the promise.
     """
     if withholds_votes and max_clock_drift:
         return min_election_timeout

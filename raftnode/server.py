@@ -1,7 +1,9 @@
 """Runs a real node: passes input from sockets, disk and timers to the Raft logic, and performs the resulting actions.
 
-Input that arrives during one iteration of the event loop is passed on as one batch. Each outgoing message or reply
-names a disk write in its field `after`. The server holds it back until that write and all earlier writes are durable.
+Input that arrives during one iteration of the event loop is passed on as one batch.
+
+An outgoing message or reply may depend on a disk write. The server delays sending until that write and all earlier
+writes are durable.
 
 This module must not make any Raft decisions. Connections are handled in `http_connections.py` and `peers.py`, and disk
 writes in `storage_threads.py`.
@@ -173,8 +175,8 @@ class RunningNode:
 
     # These fields track unfinished disk writes and client requests. A "token" is the numeric id of a client request.
     persists: list[Persist] = field(default_factory=list)  # the disk writes that the current batch has requested
-    # The number of the last finished disk write that the Raft logic has been told about. It catches up with `durable`
-    # when the next batch of input is processed.
+    # The number of the last disk write that the Raft logic knows to be finished. Later writes may have finished too,
+    # but the Raft logic learns of them only with the next batch of input.
     persisted: int = 0
     # Messages and client replies that may be sent only after a disk write finishes, keyed by that write's number.
     deferred: dict[int, list[Send | Reply]] = field(default_factory=dict)

@@ -133,8 +133,8 @@ def decode_snapshot_parts(parts: Iterable[bytes | memoryview]) -> tuple[SortedSt
                 sessions.update(_sessions_decoder.decode(part)[1])
             else:
                 pairs = _data_decoder.decode(part)[1]
-                # No single request can write this much data, so a part this large holds a list that grew by appends.
-                # Convert it to the form that makes further appends cheap.
+                # No single request can write this much data, so this piece of the snapshot holds a list that grew by
+                # appends. Store the list in chunks, so that further appends need not copy all of it.
                 if len(part) > MAX_PART_BYTES:
                     _chunk_lists(pairs)
                 data.add_all(pairs)

@@ -7,7 +7,9 @@ such a file is incomplete, the disk has damaged it, and the node refuses to star
 newer snapshot is durable.
 
 The functions that write are generators, which yield between disk operations. The caller can do other work in between,
-and the simulator can crash the node there. This module starts no threads (see `storage_threads.py`).
+and the simulator can crash the node there.
+
+This module makes no Raft decisions and starts no threads (see `storage_threads.py`).
 """
 
 from __future__ import annotations
@@ -182,7 +184,7 @@ class SnapshotFiles:
         Raises DamagedError if the part is corrupt, and OSError if the read fails.
         """
         if message.offset >= message.snapshot.frames:
-            return message
+            return message  # The message only asks which part the follower needs next.
         data = self.read_part(message.snapshot.id, message.offset)
         if data is None:
             return None

@@ -4,8 +4,9 @@ To take a snapshot, the node makes a shallow copy of its state. That is enough b
 place. The server writes the copy to disk in the background. The log entries that the snapshot covers are then
 discarded, except for the newest ones, which slow followers may still need.
 
-A follower that needs discarded entries is sent the snapshot in parts. The follower reports which part it needs next. So
-an interrupted transfer can resume, even under a new leader that has the same snapshot.
+A follower that needs discarded entries is sent the snapshot in parts, several at a time. The follower accepts parts
+only in order, and reports which part it needs next. So an interrupted transfer can resume, even under a new leader that
+has the same snapshot.
 
 During a transfer, the leader postpones new snapshots and keeps the log entries that follow the snapshot. So the
 follower catches up as long as it receives data faster than clients write it.
@@ -103,7 +104,8 @@ def _compact_log(core: Core) -> None:
     durable_index = 0
     if core.snapshot is not None:
         durable_index = core.snapshot.last.index
-    # A snapshot received from the leader can cover entries that this node has not applied yet. Do not discard those.
+    # Never discard entries that this node has yet to apply, because it reads them from the log. A snapshot received
+    # from the leader can cover such entries.
     index = min(core.rules.last_index_to_compact(durable_index, core.newest_snapshot_index), core.applied)
     log = core.log
     limits = core.limits
@@ -129,10 +131,10 @@ def _compact_log(core: Core) -> None:
 
 
 def _release_retained_entries(core: Core, base: int) -> None:
-    """Decides which followers may still keep the leader from discarding its log entries up to `base`.
+    """Stops keeping old log entries for slow followers where possible, before the log is compacted up to `base`.
 
-    A follower that catches up from a snapshot needs the entries after that snapshot, so the leader keeps them. This
-    ends once the follower needs no entry up to `base`. It ends for all followers if the log has grown too long.
+    The leader keeps the entries after a snapshot while a follower catches up from that snapshot. The leader stops doing
+    so if the follower needs only entries after `base`, or if the log has grown too long.
     """
     max_entries, max_bytes = _limits_during_transfer(core)
     log = core.log
@@ -151,6 +153,7 @@ def _limits_during_transfer(core: Core) -> tuple[int, int]:
     """
     limits = core.limits
     factor = TRANSFER_GRACE_FACTOR
+    # This makes the byte limit at least as large as the snapshot.
     if core.snapshot is not None:
         factor += core.snapshot.size // max(limits.snapshot_bytes, 1)
     return factor * limits.snapshot_entries, factor * limits.snapshot_bytes
@@ -238,7 +241,7 @@ def _send_install_reply(core: Core, leader: str, snapshot: Snapshot, offset: int
 
 
 def on_install_reply(core: Core, now: int, message: InstallReply) -> None:
-    """Updates the progress of a snapshot transfer from a follower's reply.
+    """Handles a follower's reply to InstallSnapshot, and records how much of the snapshot has arrived.
 
     The caller has checked that this node is the leader, and that the reply is from the current term.
     """

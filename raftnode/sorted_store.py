@@ -4,8 +4,10 @@ The keys are kept in several sorted lists, which are merged as they grow, as in 
 page of a scan takes a millisecond. Inserting a key takes half a microsecond longer than in a plain dict, and
 overwriting a key costs nothing extra.
 
-Two simpler designs are too slow. The approach of `sortedcontainers` costs eight times as much as a plain dict. Sorting
-all keys at the first scan would block the node for a second.
+Two simpler designs are too slow. Sorted blocks, as in `sortedcontainers`, cost eight times as much as a plain dict.
+Sorting all keys at the first scan would block the node for a second.
+
+This module knows nothing about Raft, sessions or commands.
 """
 
 from __future__ import annotations
@@ -32,8 +34,7 @@ class SortedStore(dict[str, Value]):
 
     def __init__(self, items: Mapping[str, Value] | None = None) -> None:
         super().__init__()
-        # The total size of all values returned to clients. The Raft core watches it to limit how much work it does at
-        # once.
+        # The total size of all values returned to clients. The Raft logic uses this count to limit the work per step.
         self.response_bytes = 0
         # The keys are indexed in several sorted lists. Every key is in one of these lists or in `_unsorted_keys`. A
         # deleted key stays there until it is cleaned up.
@@ -50,7 +51,7 @@ class SortedStore(dict[str, Value]):
     def add_all(self, items: Mapping[str, Value]) -> None:
         """Adds key-value pairs whose keys are not in the store yet.
 
-        Pass a large amount of data in several calls. Each call sorts its keys, and sorting blocks all other threads.
+        Pass a large amount of data in several calls. Each call sorts its keys, and sorting holds the GIL.
         """
         self.update(items)
         self._add_run(sorted(items))

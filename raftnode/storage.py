@@ -2,7 +2,7 @@
 
 The log holds all of Raft's persistent state: the term, the vote and the entries. It is split into files ("segments")
 named `log-<number of the first record>.wal`. A segment starts with a header, and then has one record for each batch of
-writes. `checksummed_records.py` defines the record format.
+writes: a MessagePack list of `Persist` objects. `checksummed_records.py` defines the record format.
 
 Each record is synced before the next one is written, so a power failure can damage only the last record. Recovery cuts
 off a damaged last record. If an earlier record is damaged or missing, the node refuses to start.
@@ -87,8 +87,8 @@ class Recovered(msgspec.Struct, frozen=True):
     base: Base = NO_LOG
     loaded: Loaded | None = None  # the snapshot, if there is one
     incarnation: int = 0  # the id that the directory was given when it was created, or 0 if it has none
-    # How long the node must refuse to vote after this restart, in nanoseconds. The node may have promised not to vote
-    # before it stopped, and the leader's lease may still depend on that promise.
+    # How long the node must refuse to vote after this restart, in nanoseconds. A leader may still hold a lease that was
+    # granted before the restart.
     patience: int = 0
 
 
@@ -102,9 +102,10 @@ class _SegmentHeader(msgspec.Struct, frozen=True):
     term: int = 0  # the node's term when this log segment was created
     vote: str = ""
     incarnation: int = 0  # the unique id of the data directory; a node that has lost its directory is a different node
-    # A secret random number that is mixed into the checksums of the later records. It keeps clients from writing a
-    # value that looks like a valid record. If a crash tore such a write, recovery would find a "valid" record after the
-    # torn one, conclude that the log is damaged, and refuse to start.
+    # A secret random number that is mixed into record checksums, so that clients cannot forge a record inside a value.
+    #
+    # A forged record inside a torn write would look like valid data after a corrupt record. Recovery would take that
+    # for disk damage, and refuse to start.
     salt: int = 0
 
 
@@ -125,6 +126,7 @@ def put_batch_in_one_record(batch: Sequence[Persist], _last: HardState) -> Seque
     """Puts the entire batch into one record, so that no part of the batch can be durable without the rest.
 
     For example, a crash cannot separate new entries from their term, or from the truncation that made room for them.
+    The term and the entries also share one file, so there is no write order between two files to get wrong.
     """
     return (batch,)
 
@@ -138,11 +140,11 @@ def raise_sync_error(error: OSError, _retry: Callable[[], None]) -> None:
 
 
 def is_torn_write(next_valid_offset: int | None) -> bool:
-    """Checks whether a corrupt record is a torn write, which is possible only if no valid record follows it.
+    """Returns True if no valid record follows a corrupt record. Recovery then assumes that a crash tore the write.
 
-    A flipped bit in the very last record also passes this check, so the node can silently lose its last acknowledged
-    write. This is a known limit: only a later record can prove that a record was once complete. For the same reason,
-    recovery does not notice if the newest log file was deleted.
+    Recovery cannot detect two kinds of damage at the end of the log: a flipped bit in the last record, and a deleted
+    newest file. Only a later record could prove that the data was once complete. Both cases are outside the fault
+    model, and can silently lose acknowledged writes.
     """
     return next_valid_offset is None
 
@@ -259,7 +261,7 @@ def _replay_header(storage: Storage, replay: _Replay, data: memoryview, path: st
     if data[: len(MAGIC)] == MAGIC:
         record = read_record(storage.is_intact, data, len(MAGIC))
     if record is None:
-        # A segment is renamed into place only after its header is durable, so this cannot be a torn write.
+        # A crash cannot explain a bad header, because a segment gets its final name only after its header is durable.
         raise DamagedError(f"{path} is damaged at byte 0: it does not begin with a valid log header")
     try:
         header = _header_decoder.decode(record.payload)
@@ -273,6 +275,7 @@ def _replay_header(storage: Storage, replay: _Replay, data: memoryview, path: st
             f"{path} belongs to node {header.node!r} of cluster {header.cluster!r}, "
             f"but this is node {expected.node!r} of cluster {expected.cluster!r}: give it a data directory of its own",
         )
+    # Record numbers and checksums continue across segments, which reveals a lost, duplicated or moved segment.
     if replay.segments and (header.record, record.previous_checksum) != (replay.record_count + 1, replay.checksum):
         raise DamagedError(
             f"{path} is damaged at byte 0: it begins with record {header.record}, and does not go on from record "
@@ -330,6 +333,8 @@ def _replay_segment(
 
 def _require_torn_tail(storage: Storage, replay: _Replay, data: memoryview, path: str, *, is_newest: bool) -> None:
     """Raises DamagedError unless the corrupt bytes are at the very end of the log, where a crash can tear a write."""
+    # Only one record is unsynced at a time, so the order in which the disk stores sectors does not matter. Damage
+    # before a valid record has a cause other than a crash, such as a flipped bit or a disk that lost synced data.
     valid_offset = find_valid_record(
         storage.is_intact, data, replay.valid_size, BATCH_START_PATTERN, replay.header.salt
     )
@@ -355,7 +360,7 @@ def _replay_segments(
     if not names:
         if snapshot is not None:
             raise DamagedError(f"{directory} has a snapshot and no log: {DATA_LOSS_ADVICE}")
-        # This is not a new directory, so its log files must have been lost.
+        # No log files were found. If the node has run in this directory before, the files must have been lost.
         if files.exists(f"{directory}/{STARTS_FILE}"):
             raise DamagedError(f"{directory} was in use before and has no log: {DATA_LOSS_ADVICE}")
         names = [FIRST_SEGMENT_NAME]
@@ -371,9 +376,10 @@ def _replay_segments(
 
 
 def _find_log_base(replay: _Replay, snapshot: Loaded | None) -> Base:
-    """Returns the index, term and hash of the entry just before the first one that recovery found in the log files.
+    """Returns the index, term and hash of the entry that precedes the recovered log.
 
-    The snapshot must cover everything up to that entry. Otherwise entries are missing, and DamagedError is raised.
+    For example, if the log files start at entry 101, this is entry 100. Raises DamagedError if the snapshot ends before
+    that entry, because entries are then missing.
     """
     if snapshot is None:
         last = NO_LOG
@@ -596,8 +602,10 @@ def open_log(
 ) -> tuple[WriteAheadLog, Recovered]:
     """Opens or creates a data directory, and returns its log and the recovered state.
 
-    `incarnation` (the directory's id) and `salt` (for checksums) are stored if the directory is new. `patience` is how
-    many nanoseconds the node refuses to vote after hearing from a leader.
+    `incarnation` (the directory's id) and `salt` (for checksums) are stored if the directory is new.
+
+    `patience` is how many nanoseconds the node promises not to vote after a heartbeat. It is saved in the directory, so
+    that the node can keep this promise after a restart.
 
     Raises:
         ForeignError: The directory belongs to another node or is in use.

@@ -72,7 +72,7 @@ class LogWriterThread(_StorageThread[Persist | None]):
         self.busy_since_ns = 0  # the monotonic time at which the current write started, or 0 when idle
 
     def stop(self, timeout_seconds: float) -> None:
-        """Asks the thread to write the queued effects and exit, and waits up to `timeout_seconds` for that."""
+        """Asks the thread to finish the queued disk writes and exit. Waits for at most `timeout_seconds`."""
         self._queue.put(None)
         if self._thread.is_alive():
             self._thread.join(timeout_seconds)

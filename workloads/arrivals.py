@@ -61,9 +61,8 @@ class Load(Protocol):
 class TimeoutSampler:
     """Picks random client timeouts around the means `operation_ms` and `attempt_ms`.
 
-    Random timeouts help to find bugs in the responses that an old leader sends when a partition ends. Only clients that
-    are still waiting see those responses. With fixed timeouts, the waiting clients would all give up at the same
-    moment, often before the partition ends.
+    Some bugs show only if a client is still waiting for an old leader's response when a partition ends. With fixed
+    timeouts, all waiting clients would give up together, and often none would be left. Random timeouts avoid that.
     """
 
     def __init__(

@@ -12,8 +12,8 @@ from splitbrain.workloads.keys import KeyedGenerator
 from splitbrain.workloads.workload import Workload
 
 NAME = "bank"
-# The checker is slow on a long history, because it must guess which of the timed-out transfers took effect. To keep
-# each key's history short, a key is replaced by a new one after USES_PER_KEY operations.
+# The checker is slow on a long history, because it must guess which transfers with an unknown outcome took effect. So
+# only a few keys are in use at a time, and each is replaced by a new one after USES_PER_KEY operations.
 ACTIVE_KEYS = 2
 USES_PER_KEY = 60
 ACCOUNTS = tuple(f"account-{number}" for number in range(5))

@@ -29,8 +29,8 @@ def is_read(f: str, value: Any) -> bool:
 class Op(msgspec.Struct, frozen=True):
     """An operation that a client should invoke, or the result of one. A result has the `type` "ok", "fail" or "info".
 
-    `value` is the operation's argument, such as the value to write, or [expected, new] for a cas. In the result of a
-    successful read, `value` is the value that was read.
+    `value` is the argument: the new value for a write, [expected, new] for a cas, the element for an append, and None
+    for a read. In the result of a successful read, `value` is the value that was read.
 
     `process` identifies the client that invoked the operation. A generator sets `process` only if the operation must be
     sent by one particular client.

@@ -44,8 +44,8 @@ class UserInvariants(Model):
     """A checker model that evaluates a workload's user-defined invariants on a history.
 
     The final invariant applies only to each key's final read, but the history does not say which read that is. So this
-    model takes the key's last successful read, provided that it began after all updates of the key had ended. An update
-    without a response counts as ended when it was sent.
+    model takes the last successful call of the workload's final `Read`, if it began after all updates of the key had
+    ended. An update without a response counts as ended when it was sent.
     """
 
     name = MODEL_NAME
@@ -101,7 +101,7 @@ def evaluate_response_invariant(declaration: InvariantWorkload, op: Op) -> Broke
 
 
 class _Evaluator:
-    """Evaluates invariants key by key, and remembers which of them have bugs or have not been evaluated yet."""
+    """Evaluates invariants, one key at a time. Tracks the invariants that crashed or were never evaluated."""
 
     def __init__(self, declaration: InvariantWorkload, final_positions: Collection[int]) -> None:
         self._declaration = declaration
@@ -167,7 +167,10 @@ def _summarize_key(key: Hashable, operations: Sequence[Op], key_verdict: str) ->
 
 
 def _explain_violations(verdict: Verdict, violations: Sequence[Violation]) -> None:
-    """Explains the first violation in full, and lists the first violation of each assertion among the anomalies."""
+    """Marks the verdict as invalid, and adds an explanation of the first violation.
+
+    The verdict also gets a list of all assertions that failed, each with a count and one example.
+    """
     violations_by_assertion: dict[tuple[str, str | None], list[Violation]] = {}
     for violation in violations:
         violations_by_assertion.setdefault((violation.broken.location, violation.broken.template), []).append(violation)

@@ -19,11 +19,10 @@ ARGUMENT_ENCODER = msgspec.json.Encoder(decimal_format="number")
 
 
 class InvariantGenerator:
-    """Generates the operations of a user-defined workload, and sends requests with an unknown outcome again.
+    """Generates the operations of a user-defined workload. Can retry an update if its outcome is unknown.
 
-    Each key is replaced by a new one after a fixed number of operations. Only completed operations count towards that
-    number. While all clients are blocked, many operations are generated but never sent, and counting them would replace
-    keys that no client has used.
+    A key is replaced after a fixed number of completed operations. Generated operations are not counted, because many
+    are never sent while all clients are blocked. Counting those could replace a key before any client has used it.
     """
 
     def __init__(self, seed: int, declaration: InvariantWorkload) -> None:

@@ -107,11 +107,11 @@ class Update(Operation):
     Args:
         name: The name of the adapter's method, which is called as `method(client, key, **arguments)`.
         invariant: A function that makes assertions about each successful response. Its first parameter is the response.
-        It may also take `key` or any of the operation's arguments, by name.
+            It may also take `key` or any of the operation's arguments, by name.
         resend: Whether a request with an unknown outcome is sent again with the same arguments.
         weight: How often the operation is chosen, relative to the other operations.
         arguments: How to choose each argument's value. Pass a constant, or a range, list or tuple to pick from. You can
-        also pass a function that takes a `random.Random`, or `UNIQUE` for a new string in each request.
+            also pass a function that takes a `random.Random`, or `UNIQUE` for a new string in each request.
     """
 
     def __init__(
@@ -136,9 +136,9 @@ class InvariantWorkload:
     Args:
         name: The name of the workload. Its keys are NAME-0, NAME-1 and so on.
         operations: The operations that clients send. They must include a `Read` without arguments. The first such
-        `Read` is also used to read every key at the end of the run, after all faults have ended.
+            `Read` is also used to read every key at the end of the run, after all faults have ended.
         final_invariant: A function that makes assertions about each of the reads at the end of the run. It takes the
-        response and, optionally, the list of all updates that were sent to the same key.
+            response and, optionally, the list of all updates that were sent to the same key.
         keys: The number of keys that are in use at a time.
         operations_per_key: The number of operations after which a new key replaces an old one.
     """

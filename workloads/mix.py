@@ -42,7 +42,7 @@ class WorkloadMix:
         self._generators[op.workload].observe(op)
 
     def observe_dropped(self, op: Op) -> None:
-        """Tells the operation's generator that no worker could send it, if the generator has `observe_dropped`."""
+        """Reports an unsent operation to the generator that created it. Generators need not support this call."""
         generator = self._generators[op.workload]
         if hasattr(generator, "observe_dropped"):
             generator.observe_dropped(op)

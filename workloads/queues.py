@@ -54,8 +54,8 @@ KAFKA = replace(
     kinds=("send", "poll"),
     make=lambda seed: PileGenerator(seed, "kafka", "log", "send", "poll"),
     update="send",
-    # As in Maelstrom, a poll of the log need not return the newest messages yet. It must still start at the offset
-    # where its client's previous poll ended.
+    # As in Maelstrom's Kafka workload, a poll may lag behind and omit the newest messages. But each poll must continue
+    # at the offset where the same client's previous poll ended.
     eventual=True,
     final="poll",
     answers=frozenset({"send", "poll"}),

@@ -1,7 +1,7 @@
 """Register workloads: clients read, write and compare-and-set several independent keys.
 
 Every written value is unique, so each read shows which write it saw. A cas expects the value that was last seen at its
-key. About half of them succeed.
+key. So concurrent cas operations compete, and about half of all cas operations succeed.
 
 The variants are:
 
@@ -10,7 +10,7 @@ The variants are:
 - `stale` reads a node's local state, without contacting other nodes.
 - `kv` uses many keys and also deletes them.
 - `pair` stores each register in two keys, which transactions write and read together. If a transaction is only partly
-  applied, a read finds different values in the two keys.
+  applied, a read finds different values in the two keys, although each key alone looks correct.
 """
 
 from __future__ import annotations
@@ -31,8 +31,8 @@ WRITE_PROBABILITY = 0.30  # The remaining operations are compare-and-sets.
 class RegisterGenerator(KeyedGenerator):
     """Generates reads, writes, deletes and compare-and-sets.
 
-    `writes` is the probability of a write, and `deletes` that of a delete. All other updates are compare-and-sets. If
-    `cas` is false, they are writes too.
+    `writes` and `deletes` are the probabilities of a write and of a delete. The remaining updates are compare-and-sets,
+    or plain writes if `cas` is false.
     """
 
     def __init__(

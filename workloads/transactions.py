@@ -114,10 +114,10 @@ class ForkGenerator(KeyedGenerator):
 
 
 class GroupGenerator(KeyedGenerator):
-    """Generates transactions of reads and writes, each confined to one fixed pair of keys.
+    """Generates transactions that read and write the keys of one fixed pair.
 
-    No transaction touches two pairs, so each pair can be checked separately. Its history is short enough for the
-    checker to search through the possible orders of its transactions.
+    No transaction touches two pairs, so each pair can be checked separately. Each pair has so few transactions that the
+    checker can search through their possible orders.
     """
 
     def __init__(self, seed: int) -> None:

@@ -10,7 +10,7 @@ share three watchers, which look for different bugs:
 | 2 | often jumps to an earlier or a future revision | catching up, and compaction |
 
 A `watch` operation says which watcher to use, and whether to reconnect. A jump is an offset, such as -50, from the
-newest revision that the node's watchers have seen. An absolute revision might not exist when the run is replayed.
+newest revision that the node's watchers have seen. Jumps are relative so that a replay can repeat them.
 """
 
 from __future__ import annotations
@@ -60,10 +60,12 @@ class WatchGenerator(KeyedGenerator):
 
 class WatchWorkload(Workload, frozen=True):
     def final_ops(self, asked: Iterable[tuple[str, Any]]) -> list[Op]:
-        """Returns a single delete, which is sent to each node at the end of the run to check that the node works.
+        """Returns one delete operation. At the end of the run, the harness sends it to each node as a health check.
 
-        A watch cannot check that, because a working watch also returns nothing while no key changes. No keys are read
-        at the end. Instead, the harness waits for the watchers to catch up (`harness/driver/await_watchers.py`).
+        A watch would be a poor health check, because even a healthy watch is silent while no key changes.
+
+        This workload has no final reads. Instead, `harness/driver/await_watchers.py` waits for the watchers to catch
+        up.
         """
         return [Op(self.name, self.final, f"{KEY_PREFIX}end")]
 

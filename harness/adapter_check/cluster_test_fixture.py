@@ -1,4 +1,4 @@
-"""The fixture of the adapter check: sends operations through an adapter, and controls the network of its cluster."""
+"""Helpers for testing an adapter: they send operations through the adapter to a real cluster, and drop packets."""
 
 from __future__ import annotations
 
@@ -316,7 +316,7 @@ class CheckFixture:
         return network if isinstance(network, LossyNetwork) else None
 
     def response_links(self, home: str) -> list[AddressPair]:
-        """Returns the (source, destination) address pairs for responses from all nodes to one node's clients."""
+        """Returns the (source, destination) address pairs from every node to the clients assigned to node `home`."""
         return [(node.address, self.cluster.client_addresses[home]) for node in self.cluster.nodes.values()]
 
     def request_links(self, home: str) -> list[AddressPair]:

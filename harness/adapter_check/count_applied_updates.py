@@ -1,10 +1,9 @@
-"""Defines a test update for each kind of update, and counts how often a test update took effect.
+"""Defines sample updates for testing an adapter, and counts how often the store applied each one.
 
-For example, the test update for `append` appends a unique number, and a second client counts that number in the list.
-The adapter check compares this count with the outcome that the adapter reported.
+For example, the sample `append` appends a unique number, and a second client counts that number in the list. The count
+is then compared with the outcome that the adapter reported.
 
-To support a new operation, add it to `list_test_updates` and to `operation_result_checks.py`. Do not assume that a new
-key starts out empty: a store with only one set or one counter may ignore keys.
+To support a new operation, add it to `list_test_updates` and to `operation_result_checks.py`.
 """
 
 from __future__ import annotations
@@ -50,7 +49,7 @@ class UpdateProbe(msgspec.Struct, frozen=True):
 
     @property
     def name(self) -> str:
-        """A unique name for this test update: the operation, plus the step for a transaction ("transact append")."""
+        """A unique name for this test update, such as "write". Transactions add their kind: "transact append"."""
         return f"{self.f} {self.value[0][0]}" if self.f == "transact" else self.f
 
     @property
@@ -77,8 +76,8 @@ class PreparedUpdate(msgspec.Struct, frozen=True):
 def list_test_updates(marker: int) -> Iterator[UpdateProbe]:
     """Yields one test update for each kind of update: write, compare-and-set, append, and so on.
 
-    The updates write the number `marker`. A reader that finds this number knows that the update took effect. Pass 0 if
-    the effect does not matter. The counter increment then adds 0.
+    The updates write the number `marker`, so a reader that finds this number knows that the update took effect. Callers
+    that never read the result can pass 0, which leaves counters unchanged.
     """
 
     def count_markers(result: Any) -> int:
@@ -120,9 +119,9 @@ def list_test_updates(marker: int) -> Iterator[UpdateProbe]:
         yield UpdateProbe(
             release, holder, acquire, lambda is_held: not is_held, ((acquire, holder),), reader_value=rival
         )
-    # Only the client that acquired a lock with a fencing token can release it. But the check runs the setup and the
-    # undo of an update on a second client. So acquiring such a lock cannot be undone, and releasing it cannot be tested
-    # here.
+    # Only the client that acquired a fenced lock can release it. But the preparation and the cleanup of a test update
+    # run on a different client than the update itself. So this test does not release the lock, and there is no test for
+    # releasing.
     yield UpdateProbe("acquire-fenced", None, "acquire-fenced", int)
 
 
@@ -157,6 +156,7 @@ def set_up_keys_for_test_updates(
     If `names` is given, only the updates with those names are set up. An update is skipped if it needs an adapter
     method that is missing or has already failed a check. Raises `NoResponseError` if a setup operation fails.
     """
+    # A new key does not always start out empty, because a store with only one set or one counter may ignore keys.
     updates = [
         PreparedUpdate(probe, fixture.new_key())
         for probe in list_test_updates(fixture.new_value())

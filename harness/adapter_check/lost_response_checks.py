@@ -29,19 +29,18 @@ from splitbrain.harness.adapter_check.findings import FindingCollector
 from splitbrain.harness.adapter_check.register_and_list_checks import NO_CACHING_ADVICE
 from splitbrain.harness.adapters.validate_operation_results import format_value
 
-# The timeouts for the clients whose responses are dropped. Before such a client times out, a second client must
-# overwrite its update, so that a retry would be visible. If the second client is too slow, the test is repeated with
+# The timeouts for clients whose responses are dropped. While such a client waits, a second client overwrites the value.
+# If the first value then reappears, the write was retried. If the second client is too slow, the test is repeated with
 # the next timeout in this list.
 LOST_RESPONSE_TIMEOUTS_SECONDS = (1.0, 2.0, 4.0)
 # The check waits this long to see whether the adapter or its client library silently retries an update.
 HIDDEN_RETRY_WAIT_SECONDS = 1.0
-# When the check blocks a client's retries, it disconnects the client for this long. By then, the client library should
-# have given up retrying.
+# To rule out retries, a client is disconnected for this long. Its client library should give up within this time.
 RETRY_EXHAUSTION_SECONDS = 3.0
 RETRANSMISSION_SECONDS = 2.0  # TCP delivers a blocked request within this time after the partition has healed.
 ISOLATED_TIMEOUT_SECONDS = 0.7
-# How long to wait for updates to take effect in a cluster of one node. Larger clusters need no fixed wait, because a
-# client of a second node can poll for the effects.
+# How long to wait for updates to take effect in a cluster of one node. All clients of that node lose their responses,
+# so none can poll for the effects. In larger clusters, another node's clients poll instead.
 UNWITNESSED_WAIT_SECONDS = 0.5
 CLIENT_RECOVERY_SECONDS = 10.0
 LATE_ARRIVAL_POLL_SECONDS = 0.2
@@ -78,10 +77,10 @@ class LostResponseRun(NamedTuple):
     """Whether the witness undid those updates while their clients were still waiting."""
 
     def effect_count_without_retry(self, update: PreparedUpdate) -> int:
-        """Returns the number of times that a final read should find the update applied, if it was not retried.
+        """Returns how many times the update should be visible at the end, assuming that the store applied it once.
 
-        The result is normally 1. It is 0 if the test has undone the update, for example by writing the old value back.
-        If the read finds a higher count, the update was executed again.
+        The result is 1, or 0 if the test has reverted the update by writing the old value back. A higher count in the
+        store means that the update was applied again.
         """
         return 0 if update in self.witnessed and update.probe.undo else 1
 
@@ -150,8 +149,8 @@ def _evaluate_run(
 ) -> bool:
     """Compares what the adapter reported for each update with what happened in the store, and records mismatches.
 
-    Returns False if the test must be repeated because it could have missed a retry. That happens if an update was not
-    undone before its sender timed out. Writing a value twice then looks the same as writing it once.
+    Returns False if the test must be repeated. To expose retries, a second client overwrites each value before the
+    first client times out. If the second client was too slow, a retry could have gone unnoticed.
     """
     was_witness_in_time = run.was_undone_in_time
     repeated_names = []
@@ -160,13 +159,13 @@ def _evaluate_run(
     ):
         was_witnessed = update in run.witnessed
         can_be_undone = update.probe.undo is not None
-        # The store executed the update if its effect is visible now, or if the check saw the effect and undid it. An
-        # effect that disappeared by itself does not count. For example, a queue may put an element back if the client
-        # never acknowledges receiving it.
+        # An update took effect if it is visible now, or if this test saw it and then reverted it on purpose.
+        #
+        # Seeing the update earlier is not enough. For example, a queue may undo a dequeue that was never acknowledged.
         took_effect = count > 0 or (was_witnessed and can_be_undone)
         # Although responses were dropped, the adapter may correctly report a success in three cases:
-        # 1. The connection was reset, the first request had no effect, and the client library retried it.
-        # 2. The connection was reset, and the library may retry any request because it is itself under test.
+        # 1. The first request had no effect, and the client library retried it after the connection was reset.
+        # 2. The client library is under test and retried after the reset. That is safe if the store detects retries.
         # 3. The check let some responses through, and one of them confirmed the update.
         may_have_retried = not was_witnessed or fixture.capabilities.client_is_tested
         may_have_got_response = (reset_connections and may_have_retried) or batch.allowed_responses > 0
@@ -297,7 +296,7 @@ def _report_repeated_updates(fixture: CheckFixture, collector: FindingCollector,
 
 
 def check_late_responses(fixture: CheckFixture, collector: FindingCollector) -> None:
-    """Checks that a client recovers from a timeout, and does not mistake the late response for its next one."""
+    """Checks that a client recovers from a timeout, and does not match a late response to the wrong request."""
     for read, update in collector.pairs_without_findings(fixture.read_update_pairs):
         keys = [fixture.new_key() for _ in range(4)]
         expected_by_key = {}
@@ -356,8 +355,8 @@ def check_isolated_clients(fixture: CheckFixture, collector: FindingCollector) -
     reads = [(read, key, None) for read, _, key in registers_and_lists]
     fixture.run_updates_in_order([(update, key, 1) for _, update, key in registers_and_lists], home=fixture.witness)
     warm_up_connections(fixture, len(updates) + len(reads), fixture.home)
-    # Read each key once before the partition, to fill any cache that the adapter has. Such an adapter then gives itself
-    # away by returning these values while it is cut off from all nodes.
+    # Read each key once before the partition. If the adapter wrongly caches reads, it will then return these values
+    # while it is cut off from all nodes.
     fixture.run_concurrently(reads, home=fixture.home)
     operations = [*reads, *(update.operation for update in updates)]
     with fixture.isolating_clients(fixture.home):
