@@ -153,8 +153,8 @@ def _follow_and_check(args: argparse.Namespace, init: Any, model_options: dict[s
     options = FollowOptions(path, model, args.workload, args.idle, args.parent, args.allow_torn_tail)
     verdict = follow_file(options, budget)
     if args.parent is not None:
-        # Skip the second check of the whole file, whose purpose is to correct guesses such as the choice of model.
-        # `--parent` is passed by Splitbrain's test harness, which always names the model, so nothing was guessed.
+        # Splitbrain's test harness passes `--parent`, and always names the model. The second check below only corrects
+        # wrong guesses, such as a guessed model, so the harness does not need it.
         return verdict
     return recheck_whole_file(path, verdict, model, args.workload, budget)
 

@@ -21,9 +21,9 @@ import msgspec
 _Number = TypeVar("_Number", int, float)
 _Item = TypeVar("_Item")
 
-# A search must read the clock to notice its deadline, but reading it after every step would be too slow. So the clock
-# is read once every N steps, and N is called the stride. A step can take from a tenth of a microsecond to seconds, so
-# the stride adapts to keep the time between readings within the limits below.
+# A search must read the clock to notice its deadline, but a reading costs about a third of a microsecond, which is too
+# much for every step. So the clock is read once every N steps, and N is called the stride. A step can take from a tenth
+# of a microsecond to seconds, so the stride adapts to keep the time between readings within the limits below.
 _INITIAL_STRIDE = 16
 _MAX_STRIDE = 1024
 _MIN_CHECK_INTERVAL_SECONDS = 0.005
@@ -50,7 +50,7 @@ class BudgetClock:
         self._paused_seconds = 0.0
 
     def now(self) -> float:
-        """Returns the seconds since an arbitrary origin, not counting pauses."""
+        """Returns the time in seconds, like `time.monotonic`. The time stands still between `pause` and `resume`."""
         if self._pause_depth:
             return self._paused_at - self._paused_seconds
         return time.monotonic() - self._paused_seconds

@@ -74,7 +74,7 @@ def check(
 
     The verdict is "valid", "invalid" with evidence, or "unknown" with a reason. Keys are checked independently. The
     fast algorithms run on every key first, each with a share of the budget, so that one hard key cannot starve the
-    others. Unless that proves a violation, the undecided keys then share the rest of the budget.
+    others. If they find no violation, the undecided keys share the rest of the budget for slower searches.
 
     Args:
         history: The history to check.
@@ -88,8 +88,8 @@ def check(
 
     Raises:
         HistoryError: The model cannot interpret the history.
-        ModelError: The model is incomplete or violates its own declarations, or the verdict depends on what the results
-            in the history mean (see `Interpretation`).
+        ModelError: The model is incomplete or violates its own declarations. Also raised if the results in the
+            history are ambiguous, and the user must say what they mean.
         Interrupted: The user pressed Ctrl-C.
     """
     validate_history_type(history)
@@ -126,7 +126,7 @@ def check(
 class _InterpretationVerdict(msgspec.Struct):
     """The verdict under one interpretation of an ambiguous history, such as "an add returns the new value".
 
-    `key_checks` is None if the model checks whole histories with its own algorithm.
+    `key_checks` holds the result for each key. It is None if the model checks all keys together with its own algorithm.
     """
 
     interpretation: Interpretation
@@ -168,8 +168,7 @@ class _InterpretationSearch:
         self._meter = meter
         self._workers = workers
         self._progress = progress
-        # Caches the verdicts on copies of the history from which the ambiguous data was removed. The key is the id() of
-        # the `Interpretation` that holds the copy.
+        # Caches the results of `_check_relaxed_interpretation`. The dictionary key is the id() of its argument.
         self._relaxed_attempts: dict[int, _InterpretationVerdict] = {}
 
     def find_best_attempt(self, interpretations: Sequence[Interpretation]) -> _InterpretationVerdict:
@@ -207,8 +206,8 @@ class _InterpretationSearch:
         """
         attempts: dict[int, _InterpretationVerdict] = {}
         undecided = list(range(len(interpretations)))
-        # The first round gives each interpretation only a little time, because a wrong one usually fails at once. In
-        # the second round, the undecided interpretations share the time that is left.
+        # Try each possible meaning of the history's results in two rounds. The first round allows little time, because
+        # a wrong meaning usually fails at once. In the second round, the undecided meanings share the remaining time.
         for is_final_round in (False, True):
             for position, index in enumerate(undecided):
                 shares = len(undecided) - position
@@ -240,9 +239,9 @@ class _InterpretationSearch:
             attempt.explain(self._meter)
         furthest = max(attempts, key=_InterpretationVerdict.violation_position)
         if furthest.interpretation.is_fallback:
-            # This violation was found under lenient assumptions, such as "a cas may fail for any reason". If a check
-            # under other assumptions failed on one of the same operations, report that check instead. It shows the same
-            # problem, and may be simpler to explain.
+            # This violation was found with a lenient rule, such as "a cas may fail for any reason". A check with other
+            # rules may have failed on one of the same operations. Prefer that check's violation: it shows the same
+            # problem, but may come earlier and be simpler to explain.
             for attempt in attempts:
                 if furthest.has_in_core(attempt.verdict.first_impossible):
                     return attempt
@@ -270,14 +269,14 @@ class _InterpretationSearch:
         )
 
     def _check_relaxed_interpretation(self, relaxed: Interpretation) -> _InterpretationVerdict:
-        """Checks a copy of the history from which ambiguous data, such as the results of updates, was removed.
+        """Checks a copy of the history without its ambiguous data, such as update results or version numbers.
 
         If even this copy is invalid, the history is invalid no matter what the removed data means. The verdict is
-        cached, because several interpretations of the history can share the same copy.
+        cached, because the same copy is needed again for each meaning that is tried.
         """
         if id(relaxed) not in self._relaxed_attempts:
-            # Removing data from a history leaves more orders to try, so this preliminary check can be slow. Give it
-            # only part of the time, so that enough is left to check the full history.
+            # A history without its update results or version numbers allows more orders, so checking it can be slow.
+            # Use only part of the time, so that enough is left to check the complete history.
             self._relaxed_attempts[id(relaxed)] = self._check_interpretation(
                 relaxed, self._make_budget_share(_RELAXED_SHARES)
             )
@@ -289,8 +288,8 @@ class _InterpretationSearch:
         _mark_keys_interrupted(key_checks)
         verdict = _merge_key_verdicts(history, model, key_checks)
         verdict.seconds = round(self._meter.elapsed_seconds(), 6)
-        # A separate meter means that the history is ambiguous, and that Ctrl-C came while one interpretation of it was
-        # being tried. Another interpretation might be valid, so the verdict has to be "unknown".
+        # Ctrl-C may have come while one of several possible meanings of the results was being tried. (Each such try has
+        # its own `meter`.) The history might be valid under another meaning, so report "unknown".
         if meter is not self._meter:
             return Verdict(verdict=UNKNOWN, reason="interrupted", model=model.name, operations=verdict.operations)
         with contextlib.suppress(KeyboardInterrupt):
@@ -347,8 +346,8 @@ def _collect_warnings(keyed: History, normalized: History, attempt: _Interpretat
     interpretation = attempt.interpretation
     history = interpretation.history
     if interpretation.relaxed and isinstance(interpretation.model, ResultCheckingModel):
-        # An operation can be recorded as "ok" with the result false, such as a cas that did not apply.
-        # The warnings must count it as failed, so they use the `relaxed` copy of the history, which marks it as failed.
+        # A cas that did not apply may be recorded as "ok" with the result false. `collect_history_warnings` must count
+        # that cas as failed. So pass it the `relaxed` copy of the history, in which the cas is marked "fail".
         history = interpretation.relaxed.history
     is_invalid = attempt.verdict.verdict == INVALID
     warnings += collect_history_warnings(history, attempt.model, is_invalid=is_invalid)
@@ -364,8 +363,9 @@ def _collect_warnings(keyed: History, normalized: History, attempt: _Interpretat
 def _report_merged_keys(history: History, model: Model, meter: BudgetMeter, verdict: Verdict) -> None:
     """Warns the user if all keys were checked as one object, because an operation such as "clear" has no key.
 
-    If the history is then invalid although each key alone is valid, the model may simply have been written for a single
-    key. In that case this raises `ModelError`, which asks the user to define `partition`.
+    A user's model may have been written for a single key. Giving it all keys at once would then cause a false
+    violation. So this raises `ModelError` if the keys are invalid together, but each key is valid alone. The error asks
+    the user to define `Model.partition`.
     """
     keyless_function = find_keyless_operation_name(history, model)
     if not keyless_function:
@@ -398,8 +398,8 @@ def _check_whole_history(history: History, model: Model, meter: BudgetMeter) -> 
         # `rule` tells the user what was violated. For transactions it is the first forbidden anomaly, such as "G1c".
         # Some models, such as the bank, do not classify anomalies. For them `rule` is the name of the model.
         verdict.rule = next((kind for kind, row in verdict.anomalies.items() if row["forbidden"]), model.name)
-        # Skip the warning about mixed-up value types for watch histories. Their writes return revision numbers, which
-        # could be mistaken for stored values.
+        # In a history that tests watches, writes return revision numbers. These could be mistaken for stored values of
+        # the wrong type, so do not warn about value types there.
         if verdict.way != watch_anomalies.ALGORITHM:
             verdict.warnings = [*verdict.warnings, *collect_type_mismatch_warnings(history)]
     return verdict

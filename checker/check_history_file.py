@@ -120,13 +120,12 @@ def check_file(
 def add_ignored_input_from_original_file(
     verdict: Verdict, original: History, budget: Budget, init: Any, options: Mapping[str, Any] | None
 ) -> None:
-    """Completes a verdict's list of ignored input, after a converted copy of the user's file was checked.
+    """Adds to a verdict the parts of the user's file that were dropped when the file was converted.
 
-    The conversion drops some input, such as lines that are not events. The check never saw that input, so it is added
-    here from `original`.
+    The checker saw only the converted copy. So it could not report these parts, such as non-event lines, as ignored.
 
-    Raises `ModelError` if the verdict depends on whether a counter's adds return the new value, and the history does
-    not show that.
+    Raises:
+        ModelError: It is unclear whether a counter's adds return the new value, and the verdict depends on that.
     """
     # Drop the line numbers: they refer to the converted copy, and would mislead a user who opens the original file.
     ignored_in_copy = [msgspec.structs.replace(ignored, line=None) for ignored in verdict.ignored]

@@ -3,24 +3,20 @@
 Each algorithm either proves its verdict or gives up, so the order affects only speed. The cheap ones come first:
 
 1. Algorithms for one data type: lists, sets, counters, queues, stacks, locks and unique IDs (`fast/`).
-2. A pass that works out which timed-out operations took effect (`search/resolve_info_ops.py`). It either proves the
-   history invalid, or simplifies it for the next algorithms.
+2. A pass that works out which operations with an unknown outcome took effect (`search/resolve_info_ops.py`).
 3. The Gibbons-Korach algorithm for registers in which each value is written once (`fast/unique_value_registers.py`).
 
-General searches follow. They take turns, with growing size limits:
+General searches follow. A search that reaches its size limit gives up, and may be run again with a larger limit.
 
-4. Depth-first search (`search/depth_first.py`, after Lowe 2017). It can prove either verdict.
-5. Breadth-first search, called "sweep" in the code (`search/breadth_first_search.py`). It can prove either verdict,
-   because it drops a search state only if another state is at least as good.
-6. A breadth-first search that lets each timed-out operation take effect any number of times ("relaxed sweep"). It
-   accepts some invalid histories, so it can only prove "invalid".
-7. Beam search, which keeps only the most promising states. It can miss a linearization, so it can only prove "valid".
+4. Depth-first search (`search/depth_first.py`, after Lowe 2017) can prove either verdict.
+5. Breadth-first search, or "sweep" (`search/breadth_first_search.py`), can prove either verdict.
+6. The "relaxed sweep" lets a timed-out operation take effect many times, so it can only prove "invalid".
+7. Beam search keeps only the most promising states, so it can only prove "valid".
 
 Each search exists both in plain Python and in compiled form; `search/algorithm_dispatch.py` chooses between them.
 
-Two kinds of check happen elsewhere. Many small registers are first checked in one batch, which can only prove "valid"
-(`search/batched_register_search.py`). Transactions are checked for dependency cycles, as in Elle (`transactions/`).
-That check is exact for lists, but for registers "valid" only means that no contradiction was found.
+Transactions are instead checked for dependency cycles, as in Elle (`transactions/`). That check is exact for lists. For
+registers, "valid" only means that no contradiction was found.
 """
 
 from __future__ import annotations
@@ -88,7 +84,10 @@ def build_linearizability_problem(model: Model, operations: Sequence[Op], meter:
 
 
 def iter_fast_linearizability_checks(problem: Problem, meter: BudgetMeter, *, witness: bool = True) -> Algorithms:
-    """Yields the near-linear algorithms, then a short depth-first search.
+    """Yields (name, function) for each cheap algorithm to try. The last one is a short depth-first search.
+
+    Before this, many small registers may have been checked in one batch (`search/batched_register_search.py`). The
+    batch can only prove "valid": a linearization of all its registers contains one for each register.
 
     If `witness` is true, a `Valid` outcome includes its linearization.
     """
@@ -98,13 +97,18 @@ def iter_fast_linearizability_checks(problem: Problem, meter: BudgetMeter, *, wi
     if isinstance(problem.model, ElementSet) and len(problem.input_operations) <= _MAX_OPS_FOR_DIRECT_SWEEP:
         yield "sweep", lambda: Sweep(problem, meter, 1 << 8).decide()
     search = _prepare_search(problem, meter, witness=witness)
+    # Working out which timed-out operations took effect needs `Model.effect` for every operation. This pass either
+    # proves the history invalid, or simplifies it for the next algorithms.
     yield "settling", search.check_info_ops
     yield "zones", search.check_zones
     yield "depth first", lambda: search.run_depth_first(meter, max(1 << 15, 4 * len(search)), patience=1 << 14)
 
 
 def _iter_data_type_algorithms(problem: Problem, meter: BudgetMeter) -> Algorithms:
-    """Yields the algorithms for particular data types. Each gives up at once if the model is of another type."""
+    """Yields the algorithms for particular data types. Each gives up at once if the model is of another type.
+
+    Each also verifies its own preconditions, such as unique values, and can prove either verdict.
+    """
     yield "prefixes", lambda: append_only.check_append_only_history(problem)
     yield "counter", lambda: counters.check_counter_history(problem, meter)
     yield "queue", lambda: queues.check_fifo_queue_history(problem)
@@ -132,9 +136,9 @@ def iter_exhaustive_linearizability_searches(
     if search.has_info_ops:
         yield "relaxed sweep", lambda: search.run_sweep(meter, 1 << 11, relaxed=True)
         if not search.compiled:
-            # Without compiled code, depth-first search can spend minutes guessing which timed-out operations took
-            # effect. So first try a beam search, which assumes that few did, and often succeeds quickly. Keep its size
-            # limit low, because with many clients it can take minutes too.
+            # In plain Python, depth-first search can spend minutes guessing which timed-out operations took effect.
+            # Beam search prefers orders with few timed-out operations, and often succeeds quickly, so try it first. It
+            # gets a low size limit, because with many clients it can take minutes too.
             yield "beam of 32", lambda: search.run_sweep(meter, 1 << 11, width=32)
     else:
         # Breadth-first search goes first: it stops at a violation, whereas depth-first search keeps backtracking.
@@ -146,6 +150,7 @@ def iter_exhaustive_linearizability_searches(
         yield "relaxed sweep", lambda: search.run_sweep(meter, 1 << 14, relaxed=True)
         yield "beam of 32", lambda: search.run_sweep(meter, 1 << 20, width=32)
         yield "beam of 256", lambda: search.run_sweep(meter, 1 << 20, width=256)
+    # Unlike a beam search, this breadth-first search drops only redundant states. So it can prove either verdict.
     yield "sweep", lambda: search.run_sweep(meter, 1 << 14)
     yield "depth first", lambda: search.run_depth_first(meter, max(1 << 22, 4 * node_limit))
     yield "sweep", lambda: search.run_sweep(meter, 1 << 20)

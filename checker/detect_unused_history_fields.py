@@ -28,11 +28,11 @@ def find_unused_fields(history: History, model: Model) -> list[Ignored]:
 def count_unused_fields(tally: IgnoredTally, op: Op, model: Model, count: int = 1) -> None:
     """Records in `tally` each field of `op` that the model ignores.
 
-    `count` is the number of operations that have the same fields as `op`.
+    Each field is counted `count` times, so that one call can cover many operations with the same fields.
     """
     for name in set(_optional_fields(op)) - get_declared_fields(model):
-        # If a failed or timed-out operation returned a value, it is stored as an extra field named "value". To the user
-        # it is a result, so report it as one.
+        # The extra field "value" holds the result of a failed or timed-out operation. So describe it to the user as an
+        # ignored result, not as an ignored field.
         if name == "value":
             tally.add(IgnoredKind.RESULT, "failed or indeterminate operations", op.line, count)
         else:

@@ -102,6 +102,7 @@ def follow_file(
                         return follow_file(options._replace(keyed=True), budget, watch)
                     return feeder.finish()
         except KeyboardInterrupt:
+            # After Ctrl-C, the last line may still be being written. So an incomplete line causes only a warning.
             feeder.feed_partial_line(growing_file, is_writer_done=False)
             verdict = feeder.finish_after_interrupt()
             if verdict.verdict == INVALID and _should_restart_with_keys(options, growing_file.line_count):
@@ -109,8 +110,8 @@ def follow_file(
             raise Interrupted(verdict) from None
         if growing_file.was_replaced:
             return _conclude_after_file_replaced(feeder, growing_file.line_count)
-        # A half-written last line is normally an error. If the parent process has exited, the line may have been cut
-        # off in mid-write, so it causes only a warning.
+        # An incomplete last line is normally an error. But if following stopped because the parent process exited, the
+        # writer may have been in the middle of that line. The line then causes only a warning.
         feeder.feed_partial_line(growing_file, is_writer_done=not growing_file.has_parent_exited)
     verdict = feeder.finish()
     if verdict.verdict == INVALID and _should_restart_with_keys(options, growing_file.line_count):
@@ -147,7 +148,10 @@ def _conclude_after_file_replaced(feeder: _LineFeeder, line_count: int) -> Verdi
 
 
 class _LineFeeder:
-    """Parses lines and feeds them to a `Checker`. If the model must be guessed, events are buffered until it is."""
+    """Parses lines and feeds them to a `Checker`.
+
+    If the user named no model, events are buffered until there are enough to guess the model.
+    """
 
     def __init__(self, options: FollowOptions, budget: Budget | None) -> None:
         self._options = options
@@ -160,9 +164,9 @@ class _LineFeeder:
         self._open_arguments: dict[str, Any] = {}  # Maps each process to the argument of its open operation.
         self._functions: set[str] = set()
         self._candidate_models: list[str] = []  # The names of the models that support every function seen so far.
-        # The workload's name as JSON bytes. Searching a line for these bytes is a fast way to skip other workloads
-        # without parsing. This is safe only if Splitbrain itself writes the file, because its exact JSON formatting is
-        # then known.
+        # If only one workload is checked, this holds its name as JSON bytes. Lines of other workloads can then be
+        # skipped by a fast substring search, without parsing. That needs the exact JSON formatting, so it is done only
+        # for files that Splitbrain writes.
         self._encoded_workload: bytes | None = None
         if options.parent_pid is not None and options.workload is not None:
             self._encoded_workload = json.dumps(options.workload, ensure_ascii=False).encode()
@@ -215,10 +219,10 @@ class _LineFeeder:
         return None
 
     def _track_result(self, event: dict[str, Any]) -> bool:
-        """Checks whether this event is a successful completion with a real result, not just a copy of the argument.
+        """Returns True if the event is an "ok" completion whose value is more than an echo of the request's argument.
 
-        Guessing the model has to wait for such an event, because two models may differ only in what their operations
-        return. If the event is an invocation, its argument is remembered for the comparison.
+        Two models may differ only in what their operations return. So the caller waits for such an event before it
+        guesses the model. This method also remembers each invocation's argument, for the comparison.
         """
         process = str(get_event_process(event))
         value = event.get("value")

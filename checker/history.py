@@ -105,8 +105,8 @@ class Op(msgspec.Struct, frozen=True, kw_only=True):
     # The invocation's extra fields, such as `if_match`, or None if there are none. If the history was read from a table
     # with one row per operation, all extra columns go here.
     fields: Mapping[str, Any] | None = None
-    # The completion's extra fields, such as `etag`, or None if there are none. If a failed or timed-out operation
-    # returned something other than its argument, that value goes here under "value", instead of into `result`.
+    # The completion's extra fields, such as `etag`, or None if there are none. Only "ok" operations have a `result`, so
+    # the value of a "fail" or "info" completion is kept here, under "value".
     result_fields: Mapping[str, Any] | None = None
 
     def as_dict(self) -> dict[str, Any]:
@@ -333,9 +333,10 @@ class HistoryBuilder:
 
 
 def remap_operation_row_numbers(inexact_ops: Mapping[int, Op], rows: Integers) -> dict[int, Op]:
-    """Updates the row numbers in `inexact_ops` to match `columns.take(rows)`, which filters or reorders a history.
+    """Renumbers the keys of a {row number: operation} dictionary after a history was filtered or reordered.
 
-    `inexact_ops` maps a row number to an operation that does not fit into integer columns.
+    `rows[i]` is the old number of the new row i. The dictionary holds the operations that the history's integer arrays
+    cannot represent exactly.
     """
     return {new_row: inexact_ops[row] for new_row, row in enumerate(rows.tolist()) if row in inexact_ops}
 
@@ -450,7 +451,7 @@ class History:
         return sorted(self.columns.names[number] for number in np.unique(self.columns.f).tolist())
 
     def of_workload(self, name: str) -> History:
-        """Returns the history of one workload. Its operations keep the positions that they have in this history."""
+        """Returns a history with only the operations of one workload. Events are not renumbered."""
         if self._op_list is not None:
             return History(op for op in self._op_list if op.workload == name).with_notes_of(self)
         columns = self.columns
@@ -493,7 +494,7 @@ class History:
         completed = (op for line, event in numbered if (op := pairer.add_event(event, line)) is not None)
         first_block = list(islice(completed, OPS_PER_BLOCK))
         if len(first_block) < OPS_PER_BLOCK:
-            # A small history is stored as a list, and gets columns only on demand.
+            # Store a small history as a list of `Op` objects. It is converted to NumPy arrays only when needed.
             return History([*first_block, *pairer.unfinished_operations()])
         builder = HistoryBuilder()
         for op in chain(first_block, completed):
@@ -601,8 +602,8 @@ def _encode_operation(op: Op, builder: ColumnsBuilder) -> tuple[tuple[int, ...],
     row = (
         process,
         builder.intern_function(op.f),
-        # Convert a tuple key such as (1, 2) back to the list [1, 2] before interning. Both forms get the same code, and
-        # the first one interned wins. Otherwise a later result [1, 2] would be decoded as a tuple.
+        # Convert a tuple key such as (1, 2) back to the list [1, 2]. The value table treats the two as equal, and keeps
+        # the form that it sees first. If it kept the tuple, a later result [1, 2] would be read back as a tuple.
         intern(thaw(op.key)),
         intern(op.value),
         intern(op.result),
@@ -660,11 +661,9 @@ def rename_columns_clashing_with_event_fields(extra: Mapping[str, Any]) -> dict[
 def split_completion_value(kind: str, argument: Any, returned: Any) -> tuple[Any, dict[str, Any] | None]:
     """Converts the `value` of a completion event to the pair (`Op.result`, `Op.result_fields`).
 
-    If the completion's type `kind` is "ok", the value is the result. For "fail" and "info", the value is kept as an
-    extra field, unless it only repeats the argument.
-
-    A list of Kafka-style messages always counts as the result, because the client saw those messages whatever the
-    outcome.
+    - If the operation succeeded, the value becomes the result.
+    - A list of Kafka-style messages always becomes the result, because the client saw them whatever the outcome.
+    - Any other value becomes an extra field. It is dropped if it only repeats the operation's argument.
     """
     if kind == OK or has_kafka_style_messages(returned):
         return returned, None

@@ -1,7 +1,7 @@
-"""Rejects a verdict that depends on a guess, because another plausible model or meaning of a field would reverse it.
+"""Refuses to give a verdict if the checker had to guess, and another plausible guess gives the opposite verdict.
 
-For example, a history may be invalid as a FIFO queue and valid as an unordered one. If the user named no model, the
-checker reports that ambiguity instead of a verdict.
+The guess may concern the model or the meaning of a field. For example, a history may be invalid as a FIFO queue and
+valid as an unordered one. If the user named no model, the checker reports that ambiguity instead of a verdict.
 """
 
 from __future__ import annotations
@@ -185,10 +185,10 @@ def reject_if_counter_results_are_ambiguous(
     """Raises `ModelError` if a counter history is valid only because the results of its adds were ignored.
 
     For example, suppose that add(1) returned 1. The checker normally ignores this result, because Jepsen copies the
-    argument into each completion. But the 1 could also be the counter's new value.
+    argument into each completion.
 
-    That second reading is tried if the file has a separate field for results. If it makes the history invalid, the user
-    must say which reading is right.
+    But a file with a separate field for results is less likely to hold such copies. There, the 1 may be the counter's
+    new value. If that makes the history invalid, the user must say which meaning is right.
     """
     if verdict.verdict != VALID or verdict.model != "counter" or not history.has_separate_results:
         return
@@ -205,9 +205,9 @@ def _list_competing_models(history: History, verdict: Verdict) -> Sequence[str]:
     if verdict.verdict == INVALID:
         return list_alternative_models(verdict.model, history)
     stricter = _STRICTER_MODELS.get(verdict.model, ())
-    # A valid history might be invalid under a stricter model that the user intended, such as a lock that only its
-    # holder may release. Do not try such a model if any operation timed out. A client gets a new process ID after a
-    # timeout, so it would no longer be recognized as the holder.
+    # The model was guessed, so the user may have meant a stricter one, such as a lock that only its holder may release.
+    # That model recognizes the holder by process ID, but a client gets a new ID after an "info" operation. To avoid
+    # false violations, skip the stricter models if the history has any "info" operation.
     if verdict.verdict == UNKNOWN or not stricter or any(op.type == INFO for op in history):
         return ()
     return stricter
@@ -250,8 +250,8 @@ def _may_identify_objects(history: History, name: str, verdict: Verdict) -> bool
     """
     words = set(_split_name_into_words(name))
     has_key_like_name = not words.isdisjoint(_OBJECT_WORDS)
-    # Splitting a valid history by an arbitrary field nearly always makes it invalid, which proves nothing. So if the
-    # history is valid, consider only fields whose name sounds like a key.
+    # A field counts as a possible key if splitting the history by it changes the verdict. But a valid history turns
+    # invalid when it is split by almost any field. So for a valid history, the field's name must also sound like a key.
     if not words.isdisjoint(_DETAIL_WORDS) or (verdict.verdict == VALID and not has_key_like_name):
         return False
     values: set[Hashable] = set()
@@ -260,13 +260,13 @@ def _may_identify_objects(history: History, name: str, verdict: Verdict) -> bool
         if value is None:
             return False
         values.add(freeze(value))
-    # Even without a key-like name, a field may be a key if several operations share a value. A field that is different
-    # in every operation is more likely a request ID.
+    # An invalid history rarely becomes valid by accident, so there the field's name need not sound like a key. But some
+    # operations must then share a value. A field that is unique per operation is more likely a request ID.
     return len(values) > 1 and (has_key_like_name or len(values) < len(history))
 
 
 def _add_field_to_keys(history: History, name: str) -> History:
-    """Returns a copy of the history in which the value of a field is part of each key."""
+    """Returns a copy of the history in which each key is replaced by (key, value of the extra field `name`)."""
     return History(msgspec.structs.replace(op, key=(op.key, freeze((op.fields or {})[name]))) for op in history)
 
 

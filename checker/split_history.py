@@ -50,7 +50,7 @@ class SelectedOperations(Sequence[Op]):
 
     @property
     def returned(self) -> Integers:
-        """The position of each selected operation's return. This equals `columns.returned`, but is cheaper."""
+        """The event number at which each operation returned. Unlike `columns.returned`, this copies only one array."""
         if self._rows is None:
             return self.history_columns.returned
         return self.history_columns.returned[self._rows]
@@ -100,7 +100,7 @@ def concatenate_object_columns(objects: Sequence[SelectedOperations]) -> tuple[C
 
 
 def is_user_model_without_partition(model: Model) -> bool:
-    """Checks whether a model is user-defined and does not override `partition`.
+    """Checks whether a model is user-defined and does not say how to split a history by key (`Model.partition`).
 
     The state of such a model may describe one key or all keys, and the checker cannot tell which.
     """

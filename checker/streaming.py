@@ -1,7 +1,7 @@
 """Checks a history while it grows: `Checker` takes one event at a time and reports a violation as soon as it is proved.
 
 Each key is checked separately, by an incremental algorithm. Append-only lists use `fast/incremental_list_checker.py`,
-and all other data types use `search/incremental_linearizability_search.py`.
+and all other data types use `search/incremental_linearizability_search.py`. Both forget what is already decided.
 
 Some keys cannot be checked incrementally, for example because the search grows too large. The operations of these keys
 are stored, and checked from scratch from time to time, as long as they fit into memory.
@@ -184,14 +184,14 @@ class _StreamedObject:
 class Checker:
     """Checks a history incrementally. Call `feed` with each event as it happens, and `finish` at the end.
 
-    `budget.bytes` limits the memory. Up to half of it is used to store completed operations. When that half is full,
-    the operations of some keys are discarded. These keys are still checked, but a violation gets only a short
-    explanation. If a key also becomes too hard to check incrementally, its verdict is "unknown".
+    `budget.bytes` limits the memory, and up to half of it stores completed operations. When that half is full, the
+    operations of some keys are discarded. A violation on such a key gets only a short explanation. If such a key cannot
+    be checked event by event, its verdict is "unknown".
 
     `budget.seconds` and `budget.steps` apply only to `finish`, not to `feed`.
 
-    Bulk operations, such as draining a queue, are rejected. A drain counts as one dequeue per element, and the number
-    of elements is not known yet when it is invoked.
+    Bulk operations, such as draining a queue, are not supported. The checker would have to split a drain into single
+    dequeues at its invocation, when their number is still unknown.
     """
 
     def __init__(self, model: Model, budget: Budget | None = None) -> None:
@@ -221,7 +221,8 @@ class Checker:
     def lag(self) -> int:
         """The number of events that were fed but are not fully checked, because an earlier operation is still open."""
         position = self._pairer.position
-        # Checking a key can be held up only by a running operation, so look only at the keys that have one.
+        # The check of a key falls behind only while it waits for a running operation. So keys without a running
+        # operation have no lag, and can be skipped.
         checked_until = (self._objects[key].checked_until(position) for key in self._open_keys.values())
         return position - min(checked_until, default=position)
 
@@ -235,7 +236,7 @@ class Checker:
             return self.verdict
         position = self._pairer.position
         completed = self._pairer.add_event(event, line)
-        # `add_event` skips nemesis events without advancing the position. Report such an event as ignored.
+        # If the event counter did not advance, `add_event` skipped a nemesis event. Report that event as ignored.
         if self._pairer.position == position:
             self._ignored.add(IgnoredKind.EVENT, NEMESIS_EVENTS, line)
             return None
@@ -317,8 +318,8 @@ class Checker:
     def _evict_stored_ops(self) -> None:
         """Frees memory by discarding the stored operations of some keys, if the total exceeds the limit.
 
-        Keys that are checked event by event are chosen first, largest first. As long as that check continues, they need
-        their operations only to explain a violation. The other keys need them to get a verdict at all.
+        A key that is checked event by event needs its stored operations only to explain a violation. Any other key
+        needs them to get a verdict at all. So keys of the first kind are discarded first, starting with the largest.
 
         The total is brought well below the limit, so that this work is not repeated for the very next operation.
         """
@@ -397,10 +398,10 @@ def _check_remaining_objects(model: Model, budget: Budget, objects: Sequence[_St
 
 
 def _merge_per_key_rows(model: Model, offline_verdict: Verdict, rows: Sequence[Mapping[str, Any]]) -> Verdict:
-    """Combines the per-key results in `rows` into one verdict, which is the worst of them.
+    """Combines the verdicts on the individual keys (`rows`) into one verdict, which is the worst of them.
 
-    `offline_verdict` is the verdict on the keys that could not be checked incrementally. Its warnings and its list of
-    unused input are carried over.
+    The fields `warnings` and `ignored` are copied from `offline_verdict`, the verdict on the keys that could not be
+    checked incrementally.
     """
     overall = worst_verdict(row["verdict"] for row in rows)
     decisive = [row for row in rows if row["verdict"] == overall]

@@ -81,7 +81,10 @@ def freeze(value: Any) -> Hashable:
 
 
 def is_frozen_list(frozen_value: Hashable) -> TypeGuard[tuple[Hashable, ...]]:
-    """Checks whether a frozen value is a list. Frozen maps and sets are tuples too, but start with a `Shape` tag."""
+    """Checks whether a value that `freeze` returned was originally a list.
+
+    `freeze` turns lists, maps and sets all into tuples. Only those of maps and sets start with a `Shape` marker.
+    """
     return isinstance(frozen_value, tuple) and not (frozen_value and isinstance(frozen_value[0], Shape))
 
 
@@ -153,9 +156,11 @@ class ValueTable:
 
     def __init__(self) -> None:
         self._codes: dict[Hashable, int] = {None: NONE_CODE}
-        # A list of two scalars, such as the argument of a cas, is packed into one integer, in a third of the memory.
+        # A list of two scalars, such as the argument of a cas, is packed into one integer. This saves two thirds of the
+        # memory.
         self._pair_codes: dict[int, int] = {}
-        # Other lists, such as the micro-operations of a transaction, are stored as msgpack, in a quarter of the memory.
+        # Longer or nested lists, such as the steps of a transaction, are stored as msgpack bytes. This saves three
+        # quarters of the memory.
         self._list_codes: dict[bytes, int] = {}
         # For each interned value, `_stored` holds its data and `_storage_forms` says how the data is encoded. The
         # value's integer code is the index into both.
@@ -239,7 +244,8 @@ class ValueTable:
         """
         if self._cached_element_codes is not None and len(self._cached_element_codes[0]) == len(self):
             return self._cached_element_codes
-        # An element may itself be a two-element list, so interning it can add to `_pending_nested` again.
+        # Intern the elements of the pairs that were put off earlier. A nested pair, such as [1, [2, 3]], can add its
+        # inner pair to the pending list, so repeat until that list is empty.
         while self._pending_nested:
             pending = self._pending_nested
             self._pending_nested = []
@@ -273,7 +279,10 @@ def enforce_nesting_limit(value: Any, depth: int = 1) -> None:
 
 
 def _is_msgpack_safe(value: list[Any], depth: int = 1) -> bool:
-    """Checks whether a list holds only what msgpack preserves: integers, strings, booleans, None and such lists."""
+    """Checks whether msgpack can store a list exactly.
+
+    The list may hold only integers, strings, booleans, None, and nested lists of these.
+    """
     kinds = set(map(type, value))
     if kinds <= _PLAIN_TYPES:
         return True

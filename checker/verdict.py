@@ -134,5 +134,8 @@ class Verdict(msgspec.Struct, kw_only=True):
 
 
 def worst_verdict(verdicts: Iterable[str]) -> str:
-    """Returns the worst of the verdicts: "invalid", then "unknown", then "valid". No verdicts give "valid"."""
+    """Returns the worst verdict: "invalid" is worse than "unknown", which is worse than "valid".
+
+    The result is "valid" if `verdicts` is empty.
+    """
     return min(verdicts, key=_WORST_FIRST.index, default=VALID)

@@ -1,10 +1,11 @@
 """Finds the most severe violation in the non-linearizable history of one key.
 
-The first violation in a history is usually a stale read, but something worse may follow, such as a lost update. To find
-out, this module checks simplified versions of the history:
+The first violation in a history is usually a stale read, but something worse may follow, such as a lost update. Reads
+do not change the state, so they can safely be dropped or weakened. This module therefore checks simplified versions of
+the history:
 
 1. Drop all reads. If the history is still invalid, the updates contradict each other.
-2. Keep only the final reads. If they all miss an acknowledged update, that update was lost.
+2. Drop all but the final reads. If they all miss an acknowledged update, that update was lost.
 3. Allow every read to return old data. If the history is now valid, stale reads are its only problem.
 
 If the history is still invalid in step 3, the module looks for a read whose result was never correct, or for two reads
@@ -96,8 +97,7 @@ class _ReadAnalysis:
     def classify(self) -> WorstViolation:
         """Returns the most severe violation, together with the operations that show it.
 
-        The list of operations is left empty if the history could not be narrowed down. The caller then uses all of
-        them.
+        An empty list of operations means that the history could not be narrowed down, so the whole history is needed.
         """
         if not self._reads:
             return WorstViolation(rules.NO_ORDER, ())
@@ -156,8 +156,8 @@ class _ReadAnalysis:
 
         To allow that, the invocations of the reads are moved to the start of the history.
         """
-        # A read that starts at the very beginning of the history may return any old value. So move each read's
-        # invocation to the front, and shift all remaining events back to make room.
+        # To let the reads be stale, pretend that they all began at the start of the history. Two events must not share
+        # a position, so every other event moves later by the number of reads.
         read_invocations = {op.invoked: index for index, op in enumerate(reads)}
         shift = len(reads)
         operations = []
@@ -187,6 +187,7 @@ class _ReadAnalysis:
         if (
             self._can_prove_loss(late_reads)
             and isinstance(self._check_updates_with_reads(late_reads), Invalid)
+            # A lost update explains the reads only if they become legal once any update may be left out.
             and isinstance(self._check_with_optional_updates(late_reads), Valid)
         ):
             return final_run
@@ -234,10 +235,9 @@ class _ReadAnalysis:
         return WorstViolation(rules.DIVERGED, ())
 
     def _bisect_reads(self, reads: Sequence[Op], *extra_reads: Op) -> int:
-        """Returns the smallest index i for which `reads[: i + 1]` make the history invalid, using binary search.
+        """Finds the first read that makes the history invalid even if stale reads are allowed, and returns its index.
 
-        Each tested history also contains all updates and `extra_reads`. Reads may return stale data in these tests, so
-        only a worse violation counts.
+        The search is a bisection over prefixes of `reads`. Each check also includes all updates and `extra_reads`.
         """
 
         def is_invalid_up_to(index: int) -> bool:
@@ -296,7 +296,7 @@ def _classify_large_register(
     def check_with_reads(rule: str, chosen_reads: Int64Array) -> WorstViolation | None:
         """Checks the history again, keeping all updates but only the reads in `chosen_reads`.
 
-        Returns a violation of the kind `rule` if that smaller history is still invalid, and otherwise None.
+        If that smaller history is still invalid, returns a violation labeled with `rule`. Otherwise returns None.
         """
         is_included = np.ones(len(selection), np.bool_)
         is_included[encoded.rows[np.setdiff1d(reads, chosen_reads)]] = False
@@ -310,8 +310,8 @@ def _classify_large_register(
 
     worst = check_with_reads(rules.REPLACED_TWICE, reads[:0])
     if worst is None and len(reads):
-        # Look for a lost update. It shows as a run of reads at the end of the history that all return the same old
-        # value, even after the last update was acknowledged.
+        # Look for an acknowledged write that was lost. In that case, the last reads of the history all return the same
+        # old value, even those that began after every write was acknowledged.
         final_run = reads[np.flatnonzero(observed != observed[-1]).max(initial=-1) + 1 :]
         last_acknowledgement = encoded.returned[is_update & (encoded.returned != NEVER)].max(initial=BEFORE_ALL)
         late_reads = final_run[encoded.invoked[final_run] > last_acknowledgement]

@@ -178,7 +178,8 @@ def _was_dequeued_out_of_order(first: Op, second: Op, takes: dict[Hashable, Op])
     This is true if `first` certainly took effect before `second`, and the element of `second` was dequeued. The caller
     already knows that one of the two elements overtook the other, and only needs to know which.
     """
-    # An element was certainly enqueued by the time that its enqueue or its dequeue returned.
+    # An element must be in the queue before it can be dequeued. So the return of either operation proves that the
+    # enqueue has taken effect.
     first_ops = (first, takes.get(freeze(first.value)))
     returns = [op.returned for op in first_ops if op is not None and op.returned is not None]
     return any(end < second.invoked for end in returns) and freeze(second.value) in takes

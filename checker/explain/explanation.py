@@ -90,7 +90,10 @@ _OpsByKey = dict[Hashable, Sequence[Op]]
 
 
 class InvalidObject(NamedTuple):
-    """The operations on one non-linearizable key or object, and those that the checking algorithm blamed, if any."""
+    """Holds the history of one non-linearizable key.
+
+    `evidence` lists the operations that the checking algorithm found to conflict. It may be empty.
+    """
 
     operations: Sequence[Op]
     evidence: Sequence[Op] = ()
@@ -324,8 +327,8 @@ def _core_from_diagnosis(
 
 
 def _core_from_evidence(model: Model, failure: FirstFailure, meter: BudgetMeter) -> MinimalCore | None:
-    # The code below adds the write of each value that was read. It can only find those writes if `Model.effect` says,
-    # for every operation, which value it reads and which it writes.
+    # The counterexample starts from the conflicting operations, plus the write of each value that they read. Finding
+    # those writes needs `Model.effect` to say what every operation reads and writes.
     if not failure.evidence or any(model.effect(op) is None for op in failure.prefix):
         return None
     candidates = minimal_counterexample.add_source_writes_to_evidence(model, failure, failure.evidence)
@@ -370,12 +373,10 @@ def _store_analysis_in_verdict(
 
 
 def _refine_diagnosis(model: Model, impossible: Op, diagnosis: Diagnosis, object_rule: str) -> Diagnosis:
-    """Corrects the kind of violation in a diagnosis, using what happened later in the history.
+    """Relabels a violation, for example from "stale read" to "lost update", based on the rest of the history.
 
-    A diagnosis looks only at the history up to the first wrong response. At that point, a lost update still looks like
-    a stale read. Only later reads show that the update never reappears.
-
-    `object_rule` is the most severe kind of violation in the key's whole history.
+    `diagnosis` covers only the history up to the first wrong response, where a lost update still looks like a stale
+    read. `object_rule` covers the key's whole history, and names the worst violation in it.
     """
     if object_rule == rules.LOST:
         reason = diagnosis.reason
@@ -384,7 +385,8 @@ def _refine_diagnosis(model: Model, impossible: Op, diagnosis: Diagnosis, object
         elif reason and not isinstance(model, ElementContainer):
             reason += ", and no later read returned anything newer"
         return diagnosis._replace(rule=rules.LOST, reason=reason)
-    # If stale reads are the key's only problem, report "stale read" in place of a vague kind such as "wrong sum".
+    # If stale reads are the key's only problem, label the violation "stale read". That tells the user more than a vague
+    # label such as "wrong sum".
     is_stale_read = object_rule == rules.STALE and impossible.type == OK and model.readonly(impossible)
     if is_stale_read and diagnosis.rule in _VAGUE_RULES:
         return diagnosis._replace(rule=rules.STALE)

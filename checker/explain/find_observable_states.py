@@ -1,8 +1,9 @@
-"""Finds the states that a non-linearizable operation could have observed, given all the other operations.
+"""Finds the values that a non-linearizable operation could legally have seen, given all the other operations.
 
-If each value is written only once, `register_value_lifetimes.py` computes these states directly. Otherwise, each
-candidate state is tested: the operation is replaced by a "probe", a read that is legal only in this state, and the
-history up to the violation is checked again.
+If each value is written only once, `register_value_lifetimes.py` computes the answer directly.
+
+Otherwise, the values are tested one by one. To test the value 3, the operation is replaced by an artificial read of 3,
+called a probe. The value is possible if the history up to the violation is then linearizable.
 """
 
 from __future__ import annotations
@@ -74,10 +75,10 @@ def find_possible_states(model: Model, failure: FirstFailure, meter: BudgetMeter
 
 
 def merge_possible_states(definite_states: Iterable[State], indeterminate: Iterable[State]) -> PossibleStates:
-    """Builds a `PossibleStates` from the full list of states that an operation could have seen, given in two parts.
+    """Sorts two collections of states and joins them into one `PossibleStates`, which is marked as complete.
 
-    `indeterminate` holds the states that only timed-out updates can have produced, and `definite_states` holds the
-    rest. Each part is sorted, and `definite_states` comes first.
+    `definite_states` goes first. `indeterminate` holds the states that only updates with an unknown outcome can
+    produce.
     """
     last_states = sorted(indeterminate, key=_state_sort_key)
     states = sorted(definite_states, key=_state_sort_key) + last_states

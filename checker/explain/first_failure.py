@@ -1,10 +1,12 @@
 """Finds the first event that makes a history non-linearizable, by checking prefixes of the history.
 
-A checking algorithm that rejects a history also reports some conflicting operations, called the evidence. The evidence
-may belong to a later violation than the first. So this module uses it only as a hint for which prefix to try first.
+An algorithm that rejects a history also reports some conflicting operations, called the evidence. These are not always
+the earliest violation, so they only suggest which prefix to check first. Usually two checks are enough.
 
-Throughout this package, a "position" is the number of an event in the history. The "impossible" operation is the first
-one whose return cannot be linearized.
+Terms used throughout this package:
+
+- A "position" is the number of an event in the history.
+- The "impossible" operation is the first one whose response cannot be linearized.
 """
 
 from __future__ import annotations
@@ -66,8 +68,8 @@ def truncate_history_at(model: Model, operations: Sequence[Op], end_position: in
             prefix.append(op)
         elif op.type != FAIL:
             pending = make_op_indeterminate(op)
-            # Decide whether this is a read without looking at its later response. For example, a running dequeue counts
-            # as an update, even if it later finds the queue empty.
+            # The response is still unknown at this point, so classify the operation by its request alone. For example,
+            # a running dequeue counts as an update, even if it later finds the queue empty.
             if not model.readonly(pending):
                 prefix.append(pending)
     return prefix
@@ -119,8 +121,8 @@ def bisect_first_non_linearizable_return(
     Args:
         returns: The sorted event numbers of all completions. The result is an index into this list.
         evidence_end: A guess at the event number of the violation, or -1 if there is no guess.
-        refute_prefix: Checks the history up to a given event number. Returns None if it finds no violation, and
-            otherwise a new value for `evidence_end`.
+        refute_prefix: A function that checks the history up to a given event number. If it finds a violation, it
+            returns a new guess. Otherwise it returns None.
     """
     low, high = 0, len(returns) - 1
     steps_back = 0
@@ -162,8 +164,8 @@ def _build_failure(
     prefix = truncate_history_at(model, relevant, end)
     in_prefix = {op.invoked for op in prefix}
     if not all(op.invoked in in_prefix and (op.returned or 0) <= end for op in evidence):
-        # Some of the operations reported as proof have not completed by the time of the first violation. The proof may
-        # therefore describe a later violation, so discard all of it.
+        # `evidence` lists the conflicting operations that the checking algorithm reported. Some of them lie beyond the
+        # first violation, so they may describe a later one. Discard the whole list.
         evidence = ()
     return FirstFailure(key, relevant, impossible, prefix, tuple(evidence), outcome_before)
 

@@ -41,7 +41,7 @@ _OpsByKey = Mapping[Hashable, Sequence[Op]]
 def suggest_initial_value(
     model: Model, failure: FirstFailure, invalid_objects: _OpsByKey, meter: BudgetMeter
 ) -> str | None:
-    """Returns a hint about `--init` if another initial value makes the invalid objects valid, and None otherwise."""
+    """Returns a hint to use `--init` if another initial value would make the failing keys linearizable, or None."""
     if not is_builtin_model(model) or isinstance(model, UnknownInitModel):
         return None
     sample = sorted(invalid_objects.values(), key=len)[:_MAX_OBJECTS]
@@ -96,8 +96,8 @@ def _make_model_with_unknown_initial_value(
     """
     if isinstance(model, Versioned):
         return model.with_unknown_start()
-    # The variant does not check whether the store was right to refuse an update, such as a cas that returned false. So
-    # the variant cannot tell whether another initial value would explain a refusal.
+    # With an unknown initial value, the model does not check whether a refusal, such as a cas that returned false, was
+    # justified. It would accept any refusal, so give no hint if the violation is a refusal.
     if not isinstance(model.model, Counter | Register) or model.is_refusal(failure.impossible):
         return None
     if any(op.f == "append" for op in failure.prefix):
@@ -133,8 +133,8 @@ def _guess_initial_values(model: Model, failure: FirstFailure, invalid: _OpsByKe
     elif isinstance(model, OwnerLock) and impossible.f == "release":
         yield get_lock_client_id(impossible)
     elif isinstance(model, ElementSet):
-        # Each element of a set is checked separately, so `invalid` has one entry per element with a violation. Guess
-        # that those elements were in the set from the start.
+        # For a set, suggest an initial value that also contains every element with a violation. `invalid` has one entry
+        # per such element, because each element is checked separately.
         yield [thaw(element) for element in model.init] + [operations[0].value for operations in invalid.values()]
     elif isinstance(model, ElementContainer):
         all_ops = invalid[failure.key]

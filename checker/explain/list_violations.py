@@ -182,7 +182,7 @@ def diagnose_missing_elements(
 
 def _diagnose_wrong_order(elements: _Elements, impossible: Op, appends: _Appends) -> Diagnosis | None:
     """Looks for two elements whose order in the list contradicts the real-time order of their appends."""
-    # Among the appends of the elements visited so far, the one that began last.
+    # The loop walks the list from the front. `latest` is the most recently invoked append that it has passed.
     latest: Op | None = None
     for element in elements:
         append = _find_first_append(appends, element)

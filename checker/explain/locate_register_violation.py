@@ -118,7 +118,10 @@ class EncodedFailure(NamedTuple):
 
     @property
     def prefix_length(self) -> int:
-        """The number of operations that were linearized before the violation, or 0 if no such order was found."""
+        """The length of a linearization of the history before the violation.
+
+        Such a linearization always exists, but the search for it has a size limit. If that search gave up, this is 0.
+        """
         if self.order is None:
             return 0
         return len(self.order)
@@ -193,19 +196,19 @@ def _decide_with_zones(prefix: ProblemArrays, *, witness: bool = False) -> Order
 
 
 def _locate_with_sweep(register: EncodedObject, evidence: Sequence[Op], meter: BudgetMeter) -> EncodedFailure | None:
-    """Finds the first non-linearizable operation with a search that processes the events in order.
+    """Finds the first non-linearizable operation, and the values that it could legally have seen.
 
-    The result also lists the values that this operation could legally have seen. To collect them, the search has to
-    pause at the operation's invocation, before it is known which operation will fail. So the search pauses at a guessed
-    operation, and runs again if the guess was wrong.
+    The search processes the events in order. The values can be collected only while it stands at the operation's
+    invocation, but the operation fails later, at its return. So the search guesses which operation will fail, and
+    pauses there. If the guess was wrong, it runs again.
     """
     encoded = register.encoded
     suspect = None
     if len(evidence) == 1 and evidence[0].returned is not None:
         suspect = next(iter(np.flatnonzero(encoded.invoked == evidence[0].invoked).tolist()), None)
     for _ in range(_MAX_SWEEPS):
-        # Turn off the `merging` optimization, which lumps together all values that are never read again. It relies on
-        # later events, so it could hide the first violation.
+        # Turn off `merging`, an optimization that treats all values that no later operation expects as one value.
+        # Finding the first violation needs a search that does not look ahead at later events.
         sweep = CompiledSweep(encoded, None, meter, _MAX_SWEEP_WIDTH, reductions=Reductions(merging=False))
         possible = None
         if suspect is not None:
@@ -240,8 +243,8 @@ def _find_observable_states(
 ) -> PossibleStates:
     """Returns the values that the register could have held while the operation `op_index` was running.
 
-    `sweep` is a linearizability search that has been paused at the invocation of that operation. Each candidate value
-    is tested from there, so the earlier events need not be searched again.
+    `sweep` must be a search that is paused at that operation's invocation. Each value is tested by continuing from
+    there, so the earlier events are not searched again.
     """
     encoded = register.encoded
     end = encoded.returned[op_index]
@@ -253,9 +256,9 @@ def _find_observable_states(
     np.maximum.at(last_producer_return, states, returned)
     last_producer_return[encoded.initial_state] = max(BEFORE_ALL, last_producer_return[encoded.initial_state])
 
-    # Rule out values that were certainly overwritten before the operation `op_index` began. Of the updates that had
-    # finished by then, take the one that started last, and call its start `horizon`. This update overwrote every value
-    # whose writes had all finished before `horizon`.
+    # Rule out values that were certainly overwritten. For example, 1 is ruled out if write(1) finished, and then
+    # write(2) started and finished, all before this operation began. `horizon` is the latest start of any update that
+    # finished before this operation began.
     horizon = int(encoded.invoked[updates][returned < encoded.invoked[op_index]].max(initial=BEFORE_ALL))
     candidates = np.flatnonzero(last_producer_return >= horizon)
     candidates = candidates[np.argsort(-last_producer_return[candidates], kind="stable")]
@@ -302,9 +305,11 @@ def extract_operations_around_failure(failure: EncodedFailure, key: Hashable) ->
         old_ops += producers[latest].tolist()
         producers = np.delete(producers, latest)
 
-    # Also keep the first read of certain values, even if that read was long before the violation. One such value is the
-    # one that the non-linearizable operation saw. The others are the values of updates with an unknown outcome. An
-    # early read of such a value proves that the update already took effect, so it cannot take effect again later.
+    # Two kinds of old reads also belong in the extract:
+    #
+    # - The first read of the value that the non-linearizable operation saw.
+    # - The first read of a value whose write has an unknown outcome. That read proves that the write took effect long
+    #   ago, so the write cannot take effect again.
     indeterminate = recent[encoded.returned[recent] > end]
     states = np.append(encoded.produces[indeterminate], encoded.requires[failure.impossible_index])
     observers = np.flatnonzero(is_old & np.isin(encoded.requires, states[states != NONE]))

@@ -9,8 +9,8 @@ invalid one, so the result proves that the original is invalid. The possible ste
 4. Treat a cas as a plain write of its new value.
 5. Cut off the start of the history, and allow any state at the cut.
 
-No step drops a write whose value was read. Otherwise the read would appear to return a value that nobody wrote, which
-is a violation that did not happen.
+Steps 1 to 4 never drop a write whose value is still read. Otherwise the read would appear to return a value that nobody
+wrote, which is a violation that did not happen.
 
 The result is minimal in the sense that none of the steps 1 to 3 leaves it provably invalid. It is double-checked by
 `brute_force_search.py`, which shares no code with the other algorithms.
@@ -54,8 +54,8 @@ _IsRead = Callable[[Op], bool]
 class MinimalCore(NamedTuple):
     """A minimal counterexample: a small set of operations that is not linearizable by itself.
 
-    The operations may be simplified. A completed update may have become indeterminate, a cas may have become a write,
-    and a read of a list may have lost elements.
+    Details that the violation does not need are removed from the operations. For example, an update's response may be
+    dropped, a cas may become a plain write, and a list that was read may be shortened.
     """
 
     operations: list[Op]
@@ -92,7 +92,8 @@ def shrink_to_minimal_counterexample(
     inside = [op for op in failure.prefix if op.invoked in candidate_positions]
     inside_positions = {op.invoked for op in inside}
     outside = [op for op in candidates if op.invoked not in inside_positions]
-    # An operation that began after the violation had no response yet at that time, so treat it as timed out.
+    # The caller may also pass operations that began after the violation, such as a write that came too late. Their
+    # outcome was unknown at the time of the violation, so mark it as unknown.
     later = [make_op_indeterminate(op) for op in outside if op.type != FAIL]
     # Failed operations are left out of the check, but are shown in the result. For example, if a read returned the
     # value of a failed write, the user needs to see that write.
@@ -133,8 +134,8 @@ def search_for_minimal_counterexample(
 ) -> MinimalCore | None:
     """Finds a minimal counterexample among the operations up to the first violation, or returns None.
 
-    None can mean that the time or step limit was too small. `is_read` overrides `Model.readonly` in deciding which
-    operations are reads, and may therefore be dropped.
+    None can mean that the time or step limit was too small. Shrinking may drop any read. If `is_read` is given, it
+    identifies the reads in place of `Model.readonly`.
     """
     recent = failure.prefix[-2 * _MAX_OPS_WITHOUT_WINDOW :]
     if all(model.effect(op) is not None for op in recent) and len(failure.prefix) > _MAX_OPS_WITHOUT_WINDOW:
@@ -142,8 +143,8 @@ def search_for_minimal_counterexample(
         if core is not None:
             return _verify_core_by_brute_force(model, core)
     if failure.window_start >= 0:
-        # Give up, because the check below needs the history from its very start, and `failure.prefix` holds only the
-        # recent part.
+        # Only the operations near the violation were extracted from this long history. The check below starts from the
+        # initial state and needs all operations, so give up.
         return None
     is_invalid = _make_invalidity_check(model, meter, from_any_state=False)
     if not is_invalid(failure.prefix):
@@ -198,7 +199,8 @@ def _search_core_in_recent_operations(model: Model, failure: FirstFailure, meter
     proves the whole history invalid: if it had a linearization, the tail of that linearization would be valid from some
     state.
 
-    The search starts with a few operations, and doubles their number until it finds a counterexample.
+    The search starts with a few operations, and doubles their number until it finds a counterexample. The model must
+    define `effect` for each of these operations.
     """
     is_invalid = _make_invalidity_check(model, meter, from_any_state=True)
     all_returns = (op.returned for op in failure.prefix if op.returned is not None)
@@ -305,8 +307,8 @@ def _drop_unobservable_operations(model: Model, operations: Sequence[Op]) -> lis
 def _weaken_ops_with_external_writers(model: Model, failure: FirstFailure, operations: Sequence[Op]) -> list[Op]:
     """Simplifies each operation that observed a value whose write is not in `operations`.
 
-    A read is dropped. A cas becomes a plain write of its new value. This is sound because the write is legal wherever
-    the cas is, and leaves the same state.
+    A read is dropped, and cas(1, 2) becomes write(2). This cannot create a false violation: write(2) is legal wherever
+    cas(1, 2) is, and leaves the same value.
     """
     core_lifetimes = collect_value_lifetimes(model, operations)
     prefix_lifetimes = collect_value_lifetimes(model, failure.prefix)

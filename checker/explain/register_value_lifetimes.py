@@ -59,10 +59,10 @@ class ValueLifetimes(NamedTuple):
         return effect is not None and effect.requires is not NOTHING and get_produced_state(effect) is not NOTHING
 
     def required_states(self) -> set[State]:
-        """Returns the values that the register must have held at some point.
+        """Returns the values that the register may need to hold to explain the completed operations.
 
-        These are the values that a completed operation observed. If a cas writes such a value, then the value that this
-        cas expects is included too, and so on.
+        These are the values that a completed operation observed, and the values that lead to them by cas. For example,
+        if a read returned 2 and there is a cas(1, 2), both 2 and 1 are included.
         """
         required = {state for state, lifetime in self.by_state.items() if lifetime.observers}
         stack = list(required)
@@ -105,11 +105,13 @@ def get_produced_state(effect: Effect) -> State:
 
 
 class ValueBlock(msgspec.Struct):
-    """A write, the chain of cas operations that builds on it, and the reads of all the values in that chain.
+    """A write, together with the reads and cas operations that depend on it.
 
-    For example, write 1, read 1, cas from 1 to 2 and read 2 form one block. The operations of a block are contiguous in
-    every linearization; see `fast/unique_value_registers.py`. Block a must precede block b if and only if
-    `a.first_return < b.last_invocation`.
+    For example, write(1), read 1, cas(1, 2), read 2 form one block. No other write can take effect in the middle of a
+    block; see `fast/unique_value_registers.py`.
+
+    Block A must precede block B if and only if some operation of A returned before some operation of B was invoked. So
+    a block stores only its earliest return and its latest invocation.
     """
 
     first_return: int
@@ -124,16 +126,15 @@ class ValueBlock(msgspec.Struct):
 
 
 def group_writes_with_their_reads(lifetimes: ValueLifetimes) -> list[ValueBlock] | None:
-    """Groups each write to a register with the reads and cas operations that depend on it.
+    """Groups each write in a linearizable register history with the reads and cas operations that depend on it.
 
-    For example, write(1), read 1, cas(1, 2), read 2 form one group. The initial value starts a group too. Each group
-    stays together in any linearization. The history must be linearizable.
+    For example, write(1), read 1, cas(1, 2), read 2 form one group. The initial value starts a group too.
 
-    Returns None in these cases:
+    Grouping needs to know where each value came from. So the result is None in these cases:
 
-    - An observed value does not have exactly one source, which is an update or the initial value.
+    - An observed value has no source or several. A source is an update or the initial value.
     - Two cas operations replaced the same value.
-    - `Model.effect` does not describe every operation.
+    - The model does not declare what some operation reads and writes (`Model.effect`).
     """
     if not lifetimes.is_assignment_form:
         return None
@@ -146,7 +147,7 @@ def group_writes_with_their_reads(lifetimes: ValueLifetimes) -> list[ValueBlock]
     for state, lifetime in lifetimes.by_state.items():
         for op in lifetime.producers:
             if op.returned is None and state not in required:
-                # This update timed out and nobody saw its value, so it may never have taken effect.
+                # The outcome of this update is unknown and nobody saw its value, so it may never have taken effect.
                 continue
             old_state = lifetimes.effects[op.invoked].requires
             if old_state is NOTHING:
@@ -204,16 +205,17 @@ def find_legal_read_values(
     The read starts at the event `invoke_position`, and finishes after all other events. The history must be
     linearizable without the read. `blocks` groups each write with the reads and cas operations that depend on it.
 
-    The result is two lists. The second holds the values that only timed-out updates wrote, and that nobody has read.
-    The first holds all other possible values.
+    The values are returned in two lists:
+
+    1. Values that the register certainly held at some time.
+    2. Values that nobody has read, and that only updates with an unknown outcome wrote.
     """
     unobserved = _group_unobserved_updates(lifetimes)
-    # If a write timed out and nobody has read its value, it can take effect just before the read. So its value is
-    # always possible, which is marked by BEFORE_ALL. Values of timed-out cas operations are added below.
+    # A read can always return the value of a write whose outcome is unknown, if nobody has seen that value yet. The
+    # read returns after all other events, so the write can take effect just before it. BEFORE_ALL marks these values.
     extra_values = {get_produced_state(lifetimes.effects[op.invoked]): BEFORE_ALL for op in unobserved.get(NOTHING, ())}
-    # Each block is a write with the reads and cas operations that depend on it. If any operation of a block finished
-    # before the new read began, that block must start before the read. `horizon` is the time of the last invocation in
-    # any of these blocks.
+    # A write and the operations that depend on it form a block. Some blocks must start before the read, because one of
+    # their operations returned before `invoke_position`. `horizon` is the latest invocation in those blocks.
     horizon = max(
         (block.last_invocation for block in blocks if block.first_return < invoke_position), default=BEFORE_ALL
     )
@@ -224,8 +226,9 @@ def find_legal_read_values(
             # Another write must take effect after all operations in `block`, but before the read. So the read cannot
             # return any value from `block`.
             return False
-        # The read joins the group of operations (block) whose value it returns. This is legal unless some other group
-        # would then have to come both before and after that group; see `fast/unique_value_registers.py`.
+        # To return one of this block's values, the read must become part of the block. The history was linearizable
+        # without the read. So it stays linearizable unless another block must now come both before and after this one
+        # (see the theorem in `fast/unique_value_registers.py`).
         return not any(
             other.first_return < last_invocation and block.first_return < other.last_invocation
             for other in blocks
@@ -240,6 +243,7 @@ def find_legal_read_values(
                 dict.fromkeys(state for state, later_return in block.links if later_return >= invoke_position)
             )
             last_value, _ = block.links[-1]
+            # A cas with an unknown outcome can extend this block, if it expects the last value of the block.
             derived = _find_values_reachable_by_cas(lifetimes, unobserved, last_value, last_invocation)
             extra_values.update((state, position) for state, position in derived.items() if can_extend(block, position))
     for state in list(extra_values):
@@ -251,7 +255,7 @@ def find_legal_read_values(
 
 
 def _group_unobserved_updates(lifetimes: ValueLifetimes) -> dict[State, list[Op]]:
-    """Returns the timed-out updates whose value nobody has read, grouped by the value that they replace.
+    """Returns the updates with an unknown outcome whose value nobody has read, grouped by the value they replace.
 
     For example, cas(1, 2) is listed under 1. Plain writes replace any value, and are listed under NOTHING.
     """
@@ -267,12 +271,12 @@ def _group_unobserved_updates(lifetimes: ValueLifetimes) -> dict[State, list[Op]
 def _find_values_reachable_by_cas(
     lifetimes: ValueLifetimes, unobserved: dict[State, list[Op]], last_value: State, last_invocation: int
 ) -> dict[State, int]:
-    """Returns the values that the timed-out cas operations in `unobserved` could have turned `last_value` into.
+    """Returns the values that cas operations with an unknown outcome could have turned `last_value` into.
 
-    For example, with cas(1, 2) and cas(2, 3), the value 1 can become 2 or 3.
+    For example, if `unobserved` holds cas(1, 2) and cas(2, 3), the value 1 can become 2 or 3.
 
-    Each value maps to the earliest event number at which it can appear. In the example, 3 can appear once both cas
-    operations have been invoked. No value can appear before `last_invocation`.
+    The result also says when each value can first appear, as an event number. In the example, 3 can appear once both
+    cas operations have been invoked. The number is never less than `last_invocation`.
     """
     earliest: dict[State, int] = {}
     stack = [(last_value, last_invocation)]

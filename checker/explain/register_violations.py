@@ -162,8 +162,8 @@ def _diagnose_overwritten_value(lifetimes: ValueLifetimes, impossible: Op, obser
 
 def _find_overwrites(lifetimes: ValueLifetimes, impossible: Op, observed: State) -> list[_Overwrite]:
     old = lifetimes.lifetime_of(observed)
-    # Find a position by which the observed value had certainly entered the register: the first return of a write or a
-    # read of that value.
+    # Find the first moment at which a write or a read of the observed value returned. The value must have been written
+    # by then.
     completed = [op for op in old.all_operations() if op is not impossible and op.returned is not None]
     first_completed = min(completed, key=lambda op: op.returned or 0, default=None)
     if not old.producers:

@@ -15,7 +15,7 @@ REFUSED = "refused-update-happened"
 TWICE = "update-happened-twice"
 REPLACED_TWICE = "value-replaced-twice"  # Two updates replaced the same value.
 REORDERED = "updates-reordered"  # Two clients observed updates in different orders.
-DIVERGED = "updates-diverged"  # Two reads show different updates, and neither read extends the other.
+DIVERGED = "updates-diverged"  # Two reads disagree: each shows an update that the other lacks.
 INVENTED = "value-from-nowhere"
 EARLY = "value-from-the-future"
 ABSURD = "absurd-answer"  # The model cannot give this response in any state.
@@ -62,7 +62,8 @@ def severity(rule: str) -> int:
     1. An acknowledged update was lost.
     2. A value appeared that should not exist, or appeared twice.
     3. Any other violation that points to a specific cause.
-    4. A violation that any lost or late update could cause (`GENERAL`). Stale reads are the mildest of these.
+    4. A violation that does not reveal its cause (`GENERAL`), other than a stale read.
+    5. A stale read.
     """
     if rule in _LOSSES:
         return 0

@@ -1,10 +1,10 @@
 """Finds a minimal counterexample for a user-defined model.
 
-Such a model seldom declares which operations are reads, or what each operation writes. Without that knowledge,
-`minimal_counterexample.py` cannot drop any operation. This module adds two heuristics:
+`minimal_counterexample.py` drops an operation only if the model declares that it is a read, or which value it writes.
+User-defined models seldom do, so the counterexample would be the whole history. This module adds two heuristics:
 
-1. It treats a function as a read if calling it changes none of a sample of states.
-2. It drops timed-out updates that appear unrelated to the violation.
+1. It tries each function on some sample states. A function that changes no state is treated as a read.
+2. It drops updates with an unknown outcome that appear unrelated to the violation.
 
 A wrong guess only affects which operations are shown. The operations shown are still not linearizable together.
 """
@@ -69,10 +69,10 @@ def _changes_any_state(model: Model, op: Op, states: Sequence[State]) -> bool:
 
 
 def _drop_unrelated_updates(model: Model, operations: Sequence[Op], impossible: Op, meter: BudgetMeter) -> list[Op]:
-    """Shrinks a counterexample by dropping timed-out updates that have nothing to do with the violation.
+    """Shrinks a counterexample by dropping unrelated updates whose outcome is unknown.
 
-    A timed-out update may never have happened, so the counterexample stays invalid without it. But dropping it must not
-    create a different violation. For example, if a read returned 5, the timed-out write of 5 has to stay.
+    Such an update may never have happened, so the counterexample stays invalid without it. But dropping it must not
+    create a different violation. For example, if a read returned 5, the write of 5 has to stay.
     """
     mentioned = set(_iter_scalars(impossible.result))
     candidates = [op for op in operations if op.returned is None and mentioned.isdisjoint(_iter_scalars(op.value))]

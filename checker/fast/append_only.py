@@ -79,6 +79,8 @@ def _build_levels(
             for element in elements:
                 if occurrences[element] > len(inserts.get(element, ())):
                     return Invalid(problem.operations_at([*inserts.get(element, ()), read]))
+            # These inserts took effect, because their elements were read. That includes an insert that timed out, which
+            # has no return to constrain its place.
             levels.append([insert for element in elements for insert in inserts[element]])
             levels.append([])  # Start a new group for the reads that follow these updates.
         levels[-1].append(read)
@@ -87,7 +89,8 @@ def _build_levels(
     if any(len(inserts[element]) > 1 for element in occurrences):
         return GaveUp("an element that was read was inserted by several operations")
     # An insert whose element was never read must come after all reads, because any later read would contain the
-    # element. If such an insert timed out, it is left out, since it may never have taken effect.
+    # element. If such an insert timed out, it is left out, since it may never have taken effect (reduction 5 in
+    # `search/encode_operations_as_integers.py`).
     unread_inserts = [insert for element in inserts.keys() - occurrences.keys() for insert in inserts[element]]
     levels.append([insert for insert in unread_inserts if problem.returned[insert] != NEVER])
     return levels
@@ -101,7 +104,7 @@ def _linearize_levels(problem: Problem, levels: list[list[int]]) -> Valid | Inva
     """
     invoked, returned = problem.invoked, problem.returned
     order: list[int] = []
-    # Of all operations in the earlier groups, the one that was invoked last.
+    # The most recently invoked operation among those that are already in `order`.
     last_invoked: int | None = None
     for level in levels:
         level.sort(key=invoked.__getitem__)

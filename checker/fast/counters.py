@@ -1,7 +1,8 @@
 """Checks the linearizability of a counter: first with bounds on each read, and then with a search.
 
 The bounds are those of Jepsen's counter checker. A read must include every add that returned before the read began. It
-cannot include an add that began after the read returned.
+cannot include an add that began after the read returned. For increments, these two sums are the lower and the upper
+bound. For decrements, they swap roles.
 
 The bounds miss some violations, even if every add is +1. For example:
 
@@ -157,7 +158,8 @@ def _check_counter_with_equal_adds(problem: Problem, amount: int, add_by_old_sum
             if not reads_by_result.get(total):
                 next_add = add_by_old_sum.get(total)
                 if next_add is None and open_adds:
-                    # Use the running add that will return first, because the other adds can wait longer.
+                    # The counter has to advance, so apply one of the running adds. Pick the one that will return first,
+                    # because the other adds can wait longer.
                     _, next_add = heappop(open_adds)
                 elif next_add is None and info_adds:
                     next_add = info_adds.popleft()
@@ -175,6 +177,9 @@ def _check_counter_with_equal_adds(problem: Problem, amount: int, add_by_old_sum
 class _CounterSweep:
     """Checks the linearizability of a counter with a breadth-first search over the events of its history.
 
+    A search state holds the counter's value, the running operations that are already linearized, and the number of
+    timed-out adds of each amount that were used. The cost depends on how many sets of adds have the same sum.
+
     After each event, the search keeps at most `width` ways to linearize the operations so far. If it has to drop some,
     it may drop the only one that works. From then on it can still prove the history valid, but not invalid.
     """
@@ -185,7 +190,8 @@ class _CounterSweep:
         self._width = width
         self._was_truncated = False
         self._bits: dict[int, int] = {}  # Maps the index of each open operation to its bit in the masks.
-        # Maps each amount to the open adds of that amount, as sorted (return position, index) pairs.
+        # Maps each amount to the running adds of that amount. Each add is a pair (event number of its return, operation
+        # index), and the pairs are sorted.
         self._open_adds: dict[int, list[tuple[int, int]]] = {}
         self._open_reads: dict[int, int] = {}  # Maps the index of each running read to the value that it will return.
         self._is_monotonic = all(op.value >= 0 for op in problem.operations if op.f == "add")
@@ -197,7 +203,7 @@ class _CounterSweep:
         # The distinct amounts of the timed-out adds, such as [1, 5]. Each search state has a matching tuple `used`. For
         # example, (2, 0) means that the state has applied two timed-out adds of 1, and none of 5.
         self._info_amounts = list(self._info_adds)
-        # Maps each amount to the number of indeterminate adds of that amount that were invoked so far.
+        # Counts the indeterminate adds that have begun so far, by amount. For example, {5: 2} means two adds of 5.
         self._available = dict.fromkeys(self._info_amounts, 0)
         self._frontier: _Frontier = {(initial, 0, 0, (0,) * len(self._info_amounts)): None}
 
@@ -219,6 +225,8 @@ class _CounterSweep:
                 if (configuration[1] | configuration[2]) & bit:
                     reached.setdefault(configuration, trail)
                 else:
+                    # It is enough to try sequences of running operations that end with the one that returns now. Any
+                    # operation that would come after it is still running, and can be linearized later.
                     self._extend_until_linearized(index, configuration, trail, reached)
             if not reached and self._was_truncated:
                 progress = f"event {position:,} of {last_position:,}"
@@ -267,8 +275,8 @@ class _CounterSweep:
             other_reads = reads_by_adds.setdefault((adds & ~bit, used), [])
             open_reads = reads & ~bit
             if len(reached) > 1 and any(open_reads & ~other == 0 for other in other_reads):
-                # Skip this search state, because a state that was already kept is at least as good. The kept state has
-                # linearized the same additions to the counter, and every read that this one has.
+                # Skip this search state, because it is redundant. A state that was already kept has applied the same
+                # adds, and has explained at least the same reads.
                 continue
             other_reads.append(open_reads)
             frontier[total, adds & ~bit, open_reads, used] = trail
@@ -300,8 +308,8 @@ class _CounterSweep:
                 )
                 if successor is not None:
                     reached.setdefault(*successor)
-            # Adds commute, so another add needs to go first only if a running read has to see it. The search therefore
-            # tries only the combinations of adds that bring the counter to the result of a running read.
+            # Some other adds may take effect before `target`. Adds commute, so that matters only if a running read sees
+            # those adds. So try only the sets of adds that bring the counter to the result of a running read.
             wanted_sums = {result for read, result in self._open_reads.items() if not reads & self._bits[read]}
             if not wanted_sums:
                 continue
@@ -309,6 +317,8 @@ class _CounterSweep:
                 # The counter only grows, so the pending read with the smallest result must come next. For example, if
                 # reads of 3 and 5 are pending and the counter goes to 5 first, it can never be 3 again.
                 wanted_sums = {min(wanted_sums)}
+            # Each step applies some adds and then the read that sees them. Adds that no read sees before `target` need
+            # no step, because they can just as well come after `target`.
             pools = self._group_available_adds_by_amount(adds | target_bit, used)
             for wanted_sum in wanted_sums:
                 subsets = _iter_add_subsets_with_sum(
@@ -333,10 +343,13 @@ class _CounterSweep:
     def _linearize_legal_reads(
         self, configuration: _Configuration, trail: Trail | None
     ) -> tuple[_Configuration, Trail | None] | None:
-        """Linearizes every running read whose result equals the counter's current value.
+        """Linearizes every running read whose result equals the counter's current value, and returns the new state.
 
-        Doing so at once is safe, because a read does not change the counter. Returns None if the counter can only grow
-        and is already above the result of a pending read.
+        Doing so at once is safe, because a read does not change the counter. This is reduction 1 in
+        `search/encode_operations_as_integers.py`.
+
+        Returns None for a dead end. For example, if the counter only grows and is at 5, a waiting read of 3 can never
+        be linearized.
         """
         total, adds, reads, used = configuration
         for read, result in self._open_reads.items():
@@ -349,10 +362,11 @@ class _CounterSweep:
         return (total, adds, reads, used), trail
 
     def _group_available_adds_by_amount(self, excluded_bits: int, used: tuple[int, ...]) -> list[_AddPool]:
-        """Returns the adds that the search may linearize next, grouped by amount, with the largest amount first.
+        """Returns the adds that have been invoked but are not linearized yet, grouped by amount, largest first.
 
-        An add qualifies if it has been invoked and is not linearized yet. The bit mask `excluded_bits` marks the
-        running adds to leave out. `used` counts the timed-out adds of each amount that are already linearized.
+        Args:
+            excluded_bits: A bit mask of the running adds to leave out.
+            used: For each amount, how many timed-out adds are already linearized.
         """
         pools = []
         for amount in {**self._open_adds, **self._info_adds}:
@@ -368,13 +382,15 @@ class _CounterSweep:
 
 
 class _AddPool(NamedTuple):
-    """Holds the adds of one amount that can still be linearized, in the order in which the search uses them."""
+    """A group of adds that have the same amount, such as +5, and are not linearized yet."""
 
     amount: int
-    # The adds that complete come first, earliest return first. Timed-out adds come last, because they can wait forever.
+    # The adds' operation indices, in the order in which the search uses them. The add that returns first is the most
+    # urgent, so it is first in the list. Timed-out adds are last, because they can wait forever.
     indices: list[int]
     completed_count: int
-    # The index of `amount` in the list of the distinct amounts of timed-out adds, or -1 if it is not in that list.
+    # Each search state counts its timed-out adds in a tuple, with one entry per amount. This is the index of the entry
+    # for `amount`, or -1 if no add of that amount timed out.
     info_group: int
 
 
@@ -388,13 +404,14 @@ class _ReachableSums(NamedTuple):
     minimum: int = 0
     maximum: int = 0
     divisor: int = 0
-    # Bit s is set if the sum `minimum + s` is possible. The whole field is 0 if the sums would need too many bits.
+    # Bit s is set if some of the adds sum to `minimum + s`. The value 0 means that the sums are too far apart to be
+    # stored as bits.
     bitset: int = 1
 
     def with_pool(self, pool: _AddPool) -> _ReachableSums:
-        """Returns the sums that are possible if the adds in `pool`, which all have the same amount, may be used too.
+        """Returns a copy of this set of sums, extended with the adds in `pool`.
 
-        For example, three adds of 5 can raise each existing sum by 0, 5, 10 or 15.
+        For example, if the set is {0, 2} and the pool has two adds of 5, the result is {0, 2, 5, 7, 10, 12}.
         """
         minimum = self.minimum + min(0, pool.amount) * len(pool.indices)
         maximum = self.maximum + max(0, pool.amount) * len(pool.indices)
@@ -402,13 +419,14 @@ class _ReachableSums(NamedTuple):
         if maximum - minimum > _MAX_BITSET_SPAN:
             bitset = 0
         remaining = len(pool.indices)
-        # Each possible sum is one bit of `bitset`, so applying an add is a left shift. To save shifts, the adds are
-        # applied in batches of 1, 2, 4 and so on, which can be combined to give any count.
+        # Each possible sum is one bit of `bitset`, so applying an add is a left shift. Equal adds are applied in
+        # batches, to save shifts. For example, batches of 1, 2 and 4 adds can be combined into any number of adds from
+        # 0 to 7.
         bundle_size = 1
         while bitset and remaining:
             bundle_size = min(bundle_size, remaining)
-            # Bit 0 stands for the lowest sum, which includes all negative adds. Leaving out a negative add raises the
-            # sum, so the shift uses the absolute value.
+            # Shift left even for a negative amount. Bit 0 stands for the lowest sum, which already includes every
+            # negative add. So the other sums arise from leaving such adds out, which raises the sum.
             bitset |= bitset << bundle_size * abs(pool.amount)
             remaining -= bundle_size
             bundle_size *= 2
@@ -428,13 +446,16 @@ class _ReachableSums(NamedTuple):
 def _iter_add_subsets_with_sum(
     target_sum: int, pools: list[_AddPool], used: tuple[int, ...], meter: BudgetMeter, *, grows: bool
 ) -> Iterator[tuple[tuple[int, ...], list[int]]]:
-    """Yields the combinations of adds whose amounts sum to `target_sum`.
-
-    `pools` has one list of adds for each amount. Adds of equal amount are interchangeable, so they are always taken
-    from the front of their list. `used` counts, for each amount, the timed-out adds that are already linearized.
-    `grows` is true if no amount is negative.
+    """Yields each way to choose adds (counter increments or decrements) whose amounts sum to `target_sum`.
 
     Each result is a pair: the new value of `used`, and the indices of the chosen adds. Raises `OutOfBudgetError`.
+
+    Args:
+        target_sum: The sum to reach.
+        pools: The available adds, grouped by amount.
+        used: For each amount, how many timed-out adds are already linearized.
+        meter: The budget, which is charged for each choice that is tried.
+        grows: True if no amount is negative.
     """
     # `reachable_sums[i]` describes the sums that the adds in `pools[i:]` can form. The recursion below uses it to
     # backtrack as soon as the remaining adds cannot reach the target.
@@ -466,6 +487,8 @@ def _iter_add_subsets_with_sum(
             if count > completed_count:
                 info_count = used_so_far[group] + count - completed_count
                 next_used = (*used_so_far[:group], info_count, *used_so_far[group + 1 :])
+            # Adds of equal amount are interchangeable, so only their number matters. Take the first ones, which return
+            # soonest (reductions 2 and 4 in `search/encode_operations_as_integers.py`).
             yield from choose_from(pool_index + 1, missing - count * amount, next_used, chosen + indices[:count])
 
     if target_sum > 0 or not grows:

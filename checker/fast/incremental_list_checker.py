@@ -4,10 +4,12 @@ The checker remembers the longest list that has been read so far, called the cha
 chain or extend it. The chain therefore fixes the order of the operations. For example, the chain [1, 2] gives:
 append(1), the reads of [1], append(2), the reads of [1, 2]. Appends that were never read come last.
 
-Each time a read returns, the checker verifies that this order still respects real time. It is also a violation if an
-append fails after its element was read.
+Among successful operations, only the return of a read can reveal a violation. So each time a read returns, the checker
+verifies that this order still respects real time. It is also a violation if an append fails after its element was read.
 
 Each element must be appended only once, because otherwise its position in the chain is ambiguous.
+
+Memory is needed only for the chain, the running operations, and a small record for each append.
 """
 
 from __future__ import annotations
@@ -34,7 +36,7 @@ class _InvokedAppend(msgspec.Struct):
     returned: int | None = None
     # The element's position in the list, counted from 1. It is 0 until a read has returned the element.
     chain_length: int = 0
-    # The first read that returned this element. If the append later fails, this read is the violation.
+    # The first read that returned the appended element. If this append later fails, that read is a violation.
     first_reader: Op | None = None
 
 
@@ -45,14 +47,13 @@ class OnlineListChecker:
         self._model = model
         self.chain: list[Hashable] = list(model.init)
         self._appends: dict[Hashable, _InvokedAppend] = {}
-        # The event index at which the most recent append began, counting only appends whose element has been read.
+        # The latest invocation, as an event index, among the appends whose element some read has returned.
         self._latest_chain_invocation = -1
         self._longest_read = len(model.init)
         # Acknowledged appends whose element no read had seen yet. They are queued in the order of their acknowledgment.
         self._unread_appends: deque[_InvokedAppend] = deque()
-        # These parallel arrays describe appends that were both acknowledged and read. Entry i says that element number
-        # `_chain_lengths[i]` was acknowledged at event `_chain_returns[i]`. Both arrays are sorted, so a binary search
-        # can tell whether a read missed an acknowledged append.
+        # These two lists are used to detect stale reads. Entry i says that element number `_chain_lengths[i]` was
+        # acknowledged at event `_chain_returns[i]`. Both lists are kept in increasing order, to allow a binary search.
         self._chain_lengths: list[int] = []
         self._chain_returns: list[int] = []
         # Maps each running read, by the event index of its invocation, to the minimum number of elements that it must
@@ -158,9 +159,9 @@ class OnlineListChecker:
     def _discard_old_returns(self) -> None:
         """Frees memory by forgetting when old appends were acknowledged. These times are kept to detect stale reads.
 
-        An append is old if it was acknowledged before all running operations began. Every read from now on must contain
-        the elements of all old appends. It is enough to remember the old append whose element is furthest back in the
-        list. A read that contains this element also contains all elements before it.
+        An append is old if it was acknowledged before all running operations began, so every read from now on must see
+        it. Only one old append has to be remembered. For example, if 1, 2 and 3 are old in the list [1, 2, 3], a read
+        that contains 3 also contains 1 and 2.
         """
         oldest_invocation = next(iter(self._open_ops), None)
         if oldest_invocation is None:

@@ -1,11 +1,15 @@
 """Matches each element of a queue or stack with the operations that insert and remove it.
 
-A *put* is an enqueue or a push, and a *take* is a dequeue or a pop. An *empty take* is a take that found no element.
-The *span* of an element is the time from the return of its put to the invocation of its take. During its span, the
-element is in the container in every linearization. If the put and the take overlap, the element has no span.
+An element is certainly present from the return of its insertion to the invocation of its removal. At any moment at
+which no element is certainly present, the queue or stack may be empty.
 
-A *gap* is the time between one event and the next, and it is identified by the position of the earlier event. A gap is
-*free* if it lies in no span, which means that the container may be empty in it.
+The code uses these names:
+
+- put: an enqueue or a push.
+- take: a dequeue or a pop. An "empty take" found no element.
+- span: the period in which an element is certainly present. There is none if its put and take overlap.
+- gap: the time between two consecutive events. It has the number of the earlier event.
+- free gap: a gap in which the queue or stack may be empty.
 """
 
 from __future__ import annotations
@@ -27,9 +31,11 @@ END_OF_HISTORY = NEVER - 1
 class Element(msgspec.Struct, gc=False):
     """An element of a queue or stack, with the operations that insert (put) and remove (take) it.
 
-    The put takes effect between the events `put_start` and `put_end`, and the take between `take_start` and `take_end`.
-    These are normally each operation's invocation and return. But the put must come first. So `put_end` is lowered to
-    the take's return if that is earlier, and `take_start` is raised to the put's invocation if that is later.
+    The `start` and `end` fields bound when each operation took effect. They are normally its invocation and its return.
+    But an element is inserted before it is removed, which can tighten two bounds:
+
+    - The put ends no later than the take returns.
+    - The take starts no earlier than the put is invoked.
     """
 
     put: int
@@ -108,8 +114,9 @@ def match_removals_with_insertions(problem: Problem, model: ElementContainer) ->
             take_start = max(invoked[take], invoked[put])
             matching.elements.append(Element(put, invoked[put], put_end, take, take_start, returned[take]))
         elif returned[put] != NEVER:
-            # Only completed insertions are kept here. If an insertion timed out and no removal returned its element, it
-            # is safe to assume that the insertion never happened.
+            # Only completed insertions are kept here. If an insertion timed out and no removal returned its element,
+            # assume that the insertion never happened. This is safe: it can be deleted from any linearization, together
+            # with the timed-out removal of its element, if there is one.
             matching.elements.append(Element(put, invoked[put], returned[put]))
     matching.info_takes.sort(key=invoked.__getitem__)
     return matching
@@ -122,7 +129,7 @@ def _check_duplicate_take(problem: Problem, model: ElementContainer, takes: list
     be correct, and this algorithm gives up.
     """
     value = freeze(problem.operations[takes[0]].result)
-    # Scan the whole history for insertions of the value, because the caller has scanned only a part of it so far.
+    # The caller stopped at the second removal, and may not have seen every insertion. So scan all operations.
     indexed_ops = problem.iter_with_budget(enumerate(problem.operations))
     puts = [index for index, op in indexed_ops if op.f == model.puts and freeze(op.value) == value]
     if len(puts) > 1:
@@ -133,11 +140,11 @@ def _check_duplicate_take(problem: Problem, model: ElementContainer, takes: list
 def assign_elements_to_indeterminate_removals(
     problem: Problem, matching: Matching, deadlines: dict[int, int]
 ) -> Matching:
-    """Chooses an element for each timed-out (indeterminate) dequeue or pop to have removed.
+    """Guesses which element each timed-out (indeterminate) dequeue or pop removed.
 
-    Some elements must have left the container although no completed removal returned them. `deadlines` maps the index
-    of each such insertion to the position by which its element must be gone. The element with the earliest deadline
-    goes to the indeterminate removal that was invoked first, and so on.
+    Some elements must have been removed, although no completed operation returned them. Each has a deadline by which it
+    must be gone, and `deadlines` holds it under the index of the element's insertion. The element with the earliest
+    deadline goes to the timed-out removal that was invoked first, and so on.
     """
     needing_take = [element for element in matching.elements if element.put in deadlines]
     needing_take.sort(key=lambda element: deadlines[element.put])
@@ -197,7 +204,7 @@ def sort_elements_by_presence_start(elements: Iterable[Element]) -> list[Element
 
 
 def find_elements_covering_interval(elements: Sequence[Element], start: int, end: int) -> list[Element]:
-    """Returns as few elements as possible that together keep the queue or stack non-empty from `start` to `end`.
+    """Returns a smallest set of elements that proves that the queue or stack was never empty from `start` to `end`.
 
     The caller must already know that some element is present at every moment of this period.
     """
@@ -205,8 +212,8 @@ def find_elements_covering_interval(elements: Sequence[Element], start: int, end
     cover: list[Element] = []
     next_candidate = 0
     while start < end:
-        # Of the elements that are certainly present at `start`, pick the one that stays longest. Then continue from the
-        # time at which it may leave. This greedy choice needs the fewest elements.
+        # This is the greedy algorithm for covering an interval, which is optimal. Of the elements that are certainly in
+        # the queue or stack at `start`, pick the one that stays longest. Then continue from the time when it may leave.
         longest: Element | None = None
         while next_candidate < len(candidates) and candidates[next_candidate].put_end <= start:
             if longest is None or candidates[next_candidate].take_start > longest.take_start:

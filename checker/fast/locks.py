@@ -1,11 +1,12 @@
 """Checks the linearizability of a lock that only its holder may release, by sorting its critical sections.
 
 A critical section is one client's operations from acquiring the free lock to releasing it. No other client's operation
-can succeed in between. So finding a linearization means finding an order of the critical sections.
+can succeed in between. Each client's operations are sequential, or else the algorithm gives up. So finding a
+linearization means finding an order of the critical sections.
 
-Section A must precede section B if A's acquire returned before B's release was invoked. The history is linearizable if
-and only if no two sections must each precede the other. This is the theorem of Gibbons & Korach 1997, which is proved
-in `unique_value_registers.py`.
+Section A must precede section B if A's acquire returned before B's release was invoked. These two events are the
+earliest return in A and the latest invocation in B. The history is linearizable if and only if no two sections must
+each precede the other. This is the theorem of Gibbons & Korach 1997, which is proved in `unique_value_registers.py`.
 """
 
 from __future__ import annotations
@@ -80,7 +81,7 @@ def check_lock_history(problem: Problem) -> Outcome:
 def _split_into_critical_sections(
     problem: Problem, holder_ops: list[int], *, reentrant: bool
 ) -> list[_CriticalSection] | Invalid | GaveUp:
-    """Splits the operations of one holder, given in invocation order, into critical sections."""
+    """Splits one client's lock operations, given in invocation order, into critical sections."""
     if any(problem.invoked[later] < problem.returned[earlier] for earlier, later in pairwise(holder_ops)):
         return GaveUp("operations of one holder overlap")
     sections: list[_CriticalSection] = []
@@ -88,7 +89,8 @@ def _split_into_critical_sections(
     for index in holder_ops:
         is_info = problem.returned[index] == NEVER
         if problem.operations[index].f == "acquire":
-            # Ignore an acquire that timed out. The client has no later operation that could depend on it.
+            # Assume that an acquire with an unknown outcome never took effect. Holding the lock could only block other
+            # clients. This client does not need the lock either, because it has no later operation.
             if is_info:
                 continue
             if hold_count and not reentrant:
@@ -99,7 +101,8 @@ def _split_into_critical_sections(
             hold_count += 1
         elif hold_count:
             sections[-1].ops.append(index)
-            # A release that timed out counts as successful too, because a free lock never blocks another client.
+            # A release with an unknown outcome is assumed to have taken effect. This cannot cause a false violation,
+            # because freeing the lock only makes it easier for other clients to acquire it.
             hold_count -= 1
             if not hold_count:
                 sections[-1].latest_invocation = problem.invoked[index]

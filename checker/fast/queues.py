@@ -3,14 +3,15 @@
 The history of such a FIFO queue is invalid if and only if one of these things happens:
 
 - An element is dequeued twice, or before it was enqueued, or without having been enqueued.
-- Two elements are dequeued out of order.
+- An element is dequeued while an element that was enqueued earlier is still in the queue.
 - A dequeue finds the queue empty, although the queue was certainly non-empty for the whole duration of that dequeue.
 
-Otherwise this module constructs a linearization. If some dequeues timed out and others found the queue empty, the
-module may give up and leave the history to the general search.
+For a valid history, this module constructs a linearization. The comments beside each step show why that step is right.
 
-For proofs, see Henzinger, Sezgin & Vafeiadis 2013 ("Aspect-oriented linearizability proofs", theorem 5) and Bouajjani,
-Emmi, Enea & Hamza 2015 ("On reducing linearizability to state reachability", section 4).
+The module may give up if some dequeues timed out and others found the queue empty. A slower search then decides.
+
+For the theorem, see Henzinger, Sezgin & Vafeiadis 2013 ("Aspect-oriented linearizability proofs", theorem 5) and
+Bouajjani, Emmi, Enea & Hamza 2015 ("On reducing linearizability to state reachability", section 4).
 """
 
 from __future__ import annotations
@@ -54,12 +55,12 @@ def check_fifo_queue_history(problem: Problem) -> Outcome:
     )
     if isinstance(outcome, Valid):
         return outcome
-    # The check above assigned the missing elements to the timed-out dequeues greedily, earliest deadline first. If no
-    # dequeue found the queue empty, no other assignment can do better (by Hall's marriage theorem).
+    # The check above gave the most urgent missing element to the earliest timed-out dequeue, and so on. A dequeue that
+    # starts early enough for one element also does so for every less urgent element. So by Hall's marriage theorem,
+    # this greedy choice works if any choice does. The argument holds only if no dequeue found the queue empty.
     if not matching.empty_takes:
-        # More elements vanished from the queue than the timed-out dequeues could have removed in time. No operations
-        # are reported as proof, because the conflict found above depends on a guess about which dequeue removed which
-        # element.
+        # Too few timed-out dequeues began early enough to account for the elements that vanished. Do not report the
+        # conflicting operations in `outcome`, because they depend on a guess about which dequeue removed which element.
         return Invalid()
     return GaveUp("indeterminate dequeues may have removed the missing elements")
 
@@ -92,11 +93,14 @@ def _linearize_queue_operations(problem: Problem, matching: Matching) -> Valid |
     empty_take_gaps = find_times_for_empty_removals(problem, matching)
     if isinstance(empty_take_gaps, Invalid):
         return empty_take_gaps
-    # Split the elements at each moment at which a dequeue found the queue empty. No element stays in the queue across
-    # such a moment, so each segment can be ordered on its own.
+    # Split the elements at each moment at which a dequeue found the queue empty. No element is certainly in the queue
+    # at such a moment. So each element either can be dequeued before the moment, or can be enqueued after it.
     gaps = sorted(set(empty_take_gaps.values()))
     segments: list[list[Element]] = [[] for _ in range(len(gaps) + 1)]
     for element in matching.elements:
+        # An element goes before a moment if it was certainly enqueued by then. Any element that must precede it in FIFO
+        # order was then certainly enqueued too, and also goes before the moment. So the split never breaks FIFO order,
+        # and each empty dequeue can choose its moment independently of the others.
         segments[bisect_left(gaps, element.put_end)].append(element)
     # Event i gets the time 2 * i, so that 2 * i + 1 can stand for the moment between events i and i + 1.
     points = [(2 * gap + 1, _EMPTY_TAKE, 0, take) for take, gap in empty_take_gaps.items()]
@@ -115,7 +119,7 @@ def _linearize_queue_operations(problem: Problem, matching: Matching) -> Valid |
             points.append((put_point, _PUT, rank, element.put))
             if element.take is not None:
                 # A dequeue takes effect once it has been invoked, its element is enqueued, and the previous dequeue has
-                # taken effect.
+                # taken effect. This is never after it returned, or FIFO order would have put the element further ahead.
                 take_point = max(take_point, put_point, 2 * element.take_start)
                 points.append((take_point, _TAKE, rank, element.take))
     points.sort()
@@ -126,7 +130,8 @@ def _order_elements_fifo(elements: list[Element]) -> list[Element] | tuple[Eleme
     """Returns the elements in an order in which they could have passed through a FIFO queue.
 
     Element A must precede element B if A's enqueue ends before B's enqueue starts. The same holds for their dequeues.
-    An element that is never dequeued counts as dequeued after the end of the history.
+    These times are the tightened bounds that `Element` stores. An element that is never dequeued counts as dequeued
+    after the end of the history.
 
     If there is no valid order, returns a tuple of two elements that must each precede the other.
     """
@@ -140,8 +145,12 @@ def _order_elements_fifo(elements: list[Element]) -> list[Element] | tuple[Eleme
             by_put_end.pop()
         while by_take_end[-1].put in ordered_puts:
             by_take_end.pop()
-        # Only two candidates for the next element need to be tried: the one whose enqueue ends first, and the one whose
-        # dequeue ends first. If neither can be next, each of the two must precede the other.
+        # Let A be the remaining element whose enqueue ends first, and B the one whose dequeue ends first.
+        #
+        # - A can be next, unless B's dequeue ends before A's dequeue starts.
+        # - B can be next, unless A's enqueue ends before B's enqueue starts.
+        #
+        # If neither can be next, then A was enqueued first but B was dequeued first, which violates FIFO order.
         first_put, first_taken = by_put_end[-1], by_take_end[-1]
         if first_put.take_start <= first_taken.take_end:
             next_element = first_put
@@ -170,17 +179,19 @@ def check_unordered_queue_history(problem: Problem) -> Outcome:
         return matching
     empty_take_gaps = find_times_for_empty_removals(problem, matching)
     if isinstance(empty_take_gaps, Invalid):
-        # A dequeue found the queue empty when it should not have. But a timed-out dequeue may have emptied the queue,
-        # so leave the decision to the general search.
+        # A dequeue found the queue empty, although some element seems to have been in it. A timed-out dequeue may have
+        # removed that element. This function cannot tell, so it gives up and a slower search decides.
         if matching.info_takes:
             return GaveUp("indeterminate dequeues may have removed the missing elements")
         return empty_take_gaps
     # Event i gets the time 2 * i, so that 2 * i + 1 can stand for the moment between two events.
     # If an element is enqueued and dequeued at the same time, the enqueue sorts first.
+    # Timed-out dequeues are left out. Removing an element can only help a dequeue that found the queue empty, and all
+    # of those already have a legal moment.
     points = [(2 * gap + 1, take, _EMPTY_TAKE, take) for take, gap in empty_take_gaps.items()]
     for element in matching.elements:
-        # Enqueue as late and dequeue as early as possible, so that the queue is empty whenever it can be. If an
-        # element's enqueue and dequeue overlap, both take effect at the same moment.
+        # Enqueue as late and dequeue as early as possible, so that the queue really is empty at each moment that was
+        # chosen for an empty dequeue. If an element's enqueue and dequeue overlap, both take effect at the same moment.
         if element.put_end < element.take_start:
             put_position = element.put_end
         else:

@@ -1,22 +1,22 @@
-"""Checks the history of a stack with distinct elements by repeatedly removing an element that can be at the bottom.
-
-For example, if X is pushed before all other elements and popped after them, X is at the bottom. The history is then
-linearizable if and only if it is linearizable without X. An element that is never popped counts as popped after the end
-of the history.
+"""Checks the linearizability of a stack with distinct elements, without a search.
 
 An element is certainly on the stack from the return of its push to the invocation of its pop. This period is called its
-*span*. The algorithm has three steps:
+*span*. An element that is never popped counts as popped after the end of the history. The algorithm has three steps:
 
 1. Set aside each element whose push and pop overlap. It can be pushed and popped at once, without affecting the others.
 2. Split the other elements at each moment that lies in no span, because the stack can be empty then. Each resulting
    group is called a *component*, and is checked on its own.
-3. In each component, remove an element that can be at the bottom, and repeat from step 2. If there is no such element,
-   the history is not linearizable.
+3. In each component, find an element that can be pushed first and popped last. Remove this bottom element, and repeat
+   from step 2. If there is no such element, the history is not linearizable.
+
+No step changes the verdict. The proofs are in `_build_witness` for step 1, in `_split_into_components` for step 2, and
+in `_find_bottom_element` for step 3.
 
 This takes O(n log n) time if the number of concurrent pushes is bounded.
 
 The idea of removing one element at a time is from Lee & Mathur 2024 ("Efficient decrease-and-conquer linearizability
-monitoring", arXiv 2410.04581) and Abdulla et al. 2025 ("Efficient linearizability monitoring", PLDI).
+monitoring", arXiv 2410.04581) and Abdulla et al. 2025 ("Efficient linearizability monitoring", PLDI). The proofs here
+are our own.
 """
 
 from __future__ import annotations
@@ -60,8 +60,9 @@ def check_stack_history(problem: Problem) -> Outcome:
     outcome = _linearize_stack_operations(problem, matching)
     if not matching.info_takes or isinstance(outcome, Valid):
         return outcome
-    # The check above ignored the timed-out pops, which may have removed any element. So check again with only the
-    # elements that completed pops returned. A violation among those is real, whatever the timed-out pops did.
+    # The check above assumed that no timed-out pop took effect, but these pops may have removed any element. So leave
+    # out each element that no completed pop returned, and check again. Leaving out elements never makes a valid history
+    # invalid, so a violation that remains is real.
     outcome = _linearize_stack_operations(problem, matching.without_untaken_elements())
     if isinstance(outcome, Invalid):
         return outcome
@@ -70,6 +71,8 @@ def check_stack_history(problem: Problem) -> Outcome:
     )
     if isinstance(outcome, Valid):
         return outcome
+    # The last check guessed which elements the timed-out pops removed. Its failure proves nothing, because another
+    # guess might work. So a slower search has to decide.
     return GaveUp("indeterminate pops may have removed the missing elements")
 
 
@@ -96,8 +99,9 @@ def _guess_pop_deadlines(matching: Matching) -> dict[int, int]:
 
 def _linearize_stack_operations(problem: Problem, matching: Matching) -> Valid | Invalid:
     """Builds a linearization of a stack's history, or returns Invalid with the operations that conflict."""
-    # A pop that found the stack empty can take effect at any moment at which no element is certainly on the stack. This
-    # choice does not restrict the order of the other operations, so it is made first.
+    # First choose a time for each pop that found the stack empty. It must be a moment during that pop at which no
+    # element is certainly on the stack. Any such moment works, because the history can be split there (see
+    # `_split_into_components`).
     empty_take_gaps = find_times_for_empty_removals(problem, matching)
     if isinstance(empty_take_gaps, Invalid):
         return empty_take_gaps
@@ -108,13 +112,15 @@ def _linearize_stack_operations(problem: Problem, matching: Matching) -> Valid |
 
 
 def _build_witness(matching: Matching, stack_ops: list[_StackOp], empty_take_gaps: dict[int, int]) -> list[int]:
-    """Returns a full linearization of a stack's history, given the order of most pushes and pops in `stack_ops`.
+    """Completes the order of pushes and pops in `stack_ops` to a linearization of the whole history.
 
-    This inserts the operations that `stack_ops` leaves out. They are the pops that found the stack empty, and the push
-    and pop of each element whose two operations overlap in time.
+    Two kinds of operations are still missing:
+
+    - Pops that found the stack empty.
+    - A push and a pop of the same element that overlap in time.
     """
-    # Each entry is (linearization time, tie-breaker, operation index). Every operation gets the earliest possible time.
-    # Event i has the time 2 * i, so that 2 * i + 1 can stand for the moment between two events.
+    # Each entry is (linearization time, tie-breaker, operation index). Operations take effect as early as possible.
+    # Times are doubled event numbers, so that an odd time can stand for the moment between two events.
     points: list[tuple[int, int, int]] = []
     empty_pops = sorted(((gap, take) for take, gap in empty_take_gaps.items()), reverse=True)
     point = 0
@@ -138,8 +144,10 @@ def _build_witness(matching: Matching, stack_ops: list[_StackOp], empty_take_gap
         points.append((point, len(points), take))
     for element in matching.elements:
         if element.put_end >= element.take_start:
-            # This element's push and pop overlap in time, so it does have a pop.
+            # An element that is never popped has its `take_start` after all events, so it cannot get here.
             assert element.take is not None
+            # At this moment, both the push and the pop are running. Place the pop directly after the push. That leaves
+            # the stack unchanged, so it fits into any linearization of the other elements.
             point = 2 * max(element.put_start, element.take_start)
             points.append((point, len(points), element.put))
             points.append((point, len(points), element.take))
@@ -154,11 +162,12 @@ def _order_elements_lifo(elements: Sequence[Element]) -> list[_StackOp] | tuple[
 
     If there is no such order, returns a tuple of elements that conflict with each other.
 
-    The caller must pass only elements whose push returned before their pop began, sorted by the return of the push.
+    Each element's push must have returned before its pop began. `elements` must be sorted by when the pushes returned.
     """
     remaining = _RemainingElements(elements)
     order: list[_StackOp] = []
-    # Each task is either a group of elements to order, or the index of an element to pop next.
+    # A to-do list that replaces recursion. An integer means "pop the element with this index". A `_Component` means
+    # "find an order for this group of elements".
     tasks: list[int | _Component] = list(reversed(remaining.find_components(0, remaining.gap_count)))
     while tasks:
         task = tasks.pop()
@@ -197,8 +206,8 @@ def _order_few_elements_lifo(elements: list[Element], order: list[_StackOp]) -> 
 def _find_lifo_counterexample(elements: list[Element]) -> tuple[Element, ...]:
     """Returns a small subset of the elements that is enough to violate last-in, first-out order.
 
-    The subset keeps the stack non-empty for some period, so one of its elements would have to be at the bottom
-    throughout. But none of them can be both pushed first and popped last.
+    The subset alone keeps the stack non-empty for some period. So one element would have to stay at the bottom for that
+    whole period. But each element was pushed too late or popped too early for that.
     """
     for component in _split_into_components(elements):
         if len(component) == len(elements):
@@ -213,17 +222,27 @@ def _find_lifo_counterexample(elements: list[Element]) -> tuple[Element, ...]:
 
 
 def _find_bottom_element(component: list[Element]) -> Element | None:
-    """Returns an element that could be pushed first and popped last among these elements, or None if there is none."""
-    # The stack is never empty while these elements are pushed and popped, so one of them must stay at the bottom
-    # throughout. If several qualify, any will do, because a legal stack history stays legal without one element.
+    """Returns an element that can be pushed before and popped after all others in `component`, or None."""
+    # The stack is never empty between `start` and `end`. So in any linearization, one element stays at the bottom for
+    # that whole period. Its push must begin before `start`, and its pop must return after `end`. If no element
+    # qualifies, there is no linearization.
     start = component[0].put_end
     end = max(element.take_start for element in component)
+    # If several elements qualify, any one can be the bottom. A linearization stays legal when that element is left out.
+    # Its push and pop then fit around the rest, because all other pushes return after its push begins, and all other
+    # pops begin before its pop returns.
     return next((element for element in component if element.put_start < start and element.take_end > end), None)
 
 
 def _split_into_components(elements: Sequence[Element]) -> list[list[Element]]:
-    # Start a new group at each moment at which the stack can be empty. This split loses no solution. Any linearization
-    # can be rearranged to push and pop all of the earlier group first, and it stays legal and respects real time.
+    # Suppose that there is a moment at which no element is certainly on the stack. The elements before that moment and
+    # the elements after it can then be checked separately. To see why, take any linearization, and move the pushes and
+    # pops of the earlier elements to the front:
+    #
+    # - Each of the two parts is legal, because a legal stack history stays legal when elements are left out.
+    # - The parts are legal one after the other, because the first part ends with an empty stack.
+    # - Real time is respected. Every operation of the first part begins before that moment, and every operation of the
+    #   second part returns after it.
     components: list[list[Element]] = []
     end = -1
     for element in elements:
@@ -237,11 +256,14 @@ def _split_into_components(elements: Sequence[Element]) -> list[list[Element]]:
 class _RemainingElements:
     """Tracks the stack elements that have not been placed in the linearization yet.
 
-    The elements are numbered in the order in which their pushes returned, and this number is called the *rank*. Time is
-    divided into numbered intervals, called *gaps*. A new gap starts whenever a push returns or a pop is invoked.
+    For each interval of time, the class counts the elements that are certainly on the stack. Where the count is 0, the
+    stack can be empty, so the elements before and after that time can be ordered independently.
 
-    The class counts the elements that are certainly on the stack in each gap. Where that count is 0, the elements split
-    into independent groups, called *components*.
+    The code uses these names:
+
+    - rank: an element's index, when the elements are sorted by the return of their push.
+    - gap: a numbered interval of time. A new one starts whenever a push returns or a pop is invoked.
+    - component: a group of elements between two times at which the stack can be empty.
     """
 
     def __init__(self, elements: Sequence[Element]) -> None:
@@ -283,10 +305,10 @@ class _RemainingElements:
         return open_pushes
 
     def find_components(self, first_rank: int, end_gap: int) -> list[_Component]:
-        """Splits the remaining elements into groups, at each moment at which the stack could be empty.
+        """Splits stack elements into groups that can be ordered independently of each other.
 
-        Each group can then be ordered on its own. The scan starts at the element with index `first_rank`, and stops at
-        the time `end_gap`.
+        A group ends as soon as no element is certainly on the stack. The scan starts at the element with index
+        `first_rank`. It stops at the time interval with index `end_gap`.
         """
         components = []
         while self._start_gaps[first_rank] < end_gap:
@@ -309,7 +331,7 @@ class _RemainingElements:
         return rank
 
     def list_members(self, component: _Component, limit: int) -> list[Element]:
-        """Returns up to `limit` elements of the group `component`, in the order in which their pushes returned."""
+        """Returns the first `limit` elements of `component`, a group that together keeps the stack non-empty."""
         rank, end_gap = component
         members: list[Element] = []
         while self._start_gaps[rank] < end_gap and len(members) < limit:
@@ -327,10 +349,10 @@ class _RemainingElements:
         return None
 
     def remove_bottom(self, bottom: int, component: _Component) -> list[_Component]:
-        """Removes the element `bottom` from the group of elements `component`, and returns the groups that remain.
+        """Removes the bottom element from a group of stack elements, and returns the rest as new groups.
 
-        A group ends wherever the stack could be empty. Removing an element can create more such moments, so one group
-        may split into several.
+        For example, suppose that Y is pushed and popped on top of X, and then Z is. Without X, the stack is empty
+        between Y and Z. So Y and Z become separate groups.
         """
         first_rank, end_gap = component
         previous_rank, next_rank = self._previous[bottom], self._next[bottom]
@@ -360,7 +382,7 @@ class _SpanCountTree:
             self._minima[node] = min(self._minima[2 * node], self._minima[2 * node + 1])
 
     def remove_span(self, start_gap: int, end_gap: int) -> None:
-        """Subtracts 1 from the stored stack depth of each time interval in `range(start_gap, end_gap)`."""
+        """Records that one element fewer is on the stack in the time intervals `start_gap` to `end_gap - 1`."""
         minima, offsets = self._minima, self._offsets
         left, right = start_gap + self._leaf_count, end_gap + self._leaf_count
         boundary_leaves = (left, right - 1)
@@ -396,10 +418,10 @@ class _SpanCountTree:
         while ancestor > 1:
             ancestor >>= 1
             ancestor_offset += offsets[ancestor]
-        # Each leaf of this segment tree holds the stack depth at one moment, and the goal is the next leaf with depth
-        # 0. First move right until a subtree has the minimum 0.
+        # Each leaf of this segment tree counts the elements on the stack at one time. To find the next leaf with the
+        # count 0, first move right until a subtree has the minimum 0.
         while minima[node] + ancestor_offset:
-            while node & 1:  # The next subtree after a right child is the right sibling of one of its ancestors.
+            while node & 1:  # An odd node is a right child and has no right sibling, so climb to its parent.
                 node >>= 1
                 ancestor_offset -= offsets[node]
             node += 1

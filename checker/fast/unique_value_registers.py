@@ -8,7 +8,9 @@ the reads of the new value, and so on. For example, write(1), read 1, cas(1, 2),
 starts a block too. No other write can take effect in the middle of a block, so a linearization is an order of blocks.
 
 Block A must precede block B if some operation of A returned before some operation of B was invoked. The history is
-linearizable if and only if each block is valid on its own, and no two blocks must each precede the other.
+linearizable if and only if each block is valid on its own, and no two blocks must each precede the other. A block is
+valid if its own order respects real time, and none of its values is replaced by two cas operations. Every observed
+value must also belong to some block.
 
 The loops run as plain Python for small histories and are compiled for large ones (see `transactions/jit.py`).
 """
@@ -40,7 +42,8 @@ class Blocks(NamedTuple):
     """Groups a register's operations into blocks, which must each be contiguous in any linearization.
 
     A block is a write, the chain of cas operations that build on it, and the reads of their values. For example,
-    write(1), read 1, cas(1, 2), read 2 is one block. In all columns, NONE means that there is no such entry.
+    write(1), read 1, cas(1, 2), read 2 is one block. Each field is an integer array, in which NONE marks a missing
+    value.
     """
 
     # These columns are indexed by value.
@@ -52,8 +55,8 @@ class Blocks(NamedTuple):
     block: Column
     # The value's depth in its cas chain. For write(1), cas(1, 2), value 1 has depth 0 and value 2 has depth 1.
     link: Column
-    # The remaining arrays have one entry per block, which is a write with the reads and cas operations that depend on
-    # it. Block 0 starts with the register's initial value instead of a write.
+    # The remaining arrays are indexed by block number. Block 0 starts with the register's initial value, and every
+    # other block starts with a write.
     earliest_return: Column
     latest_invocation: Column
     earliest_return_op: Column
@@ -69,7 +72,8 @@ _BLOCK_COLUMN_COUNT = 4
 def index_writers_and_readers(arrays: ProblemArrays, blocks: Blocks, initial_value: int, evidence: Column) -> int:
     """Records, for each register value, which operations wrote it, read it, and overwrote it with a cas.
 
-    Returns `_CONSISTENT`, `_INCONSISTENT` or `_SEVERAL_PRODUCERS`.
+    Returns `_INCONSISTENT` if an observed value was never written, or if two cas operations replaced the same value.
+    Returns `_SEVERAL_PRODUCERS` if an observed value was written twice, and otherwise `_CONSISTENT`.
     """
     requires, produces, invoked, returned = arrays.requires, arrays.produces, arrays.invoked, arrays.returned
     for index in range(len(requires)):
@@ -106,8 +110,10 @@ def index_writers_and_readers(arrays: ProblemArrays, blocks: Blocks, initial_val
 def follow_cas_chains(arrays: ProblemArrays, blocks: Blocks, initial_value: int, evidence: Column) -> int:
     """Groups each write with the reads and cas operations that depend on it, and stores the groups in `blocks`.
 
-    For example, write(1), read 1, cas(1, 2), read 2 form one group. The initial value counts as a write. Returns
-    `_CONSISTENT`, `_INCONSISTENT` or `_SEVERAL_PRODUCERS`.
+    For example, write(1), read 1, cas(1, 2), read 2 form one group. The initial value counts as a write.
+
+    Returns `_INCONSISTENT` if it finds a violation, `_SEVERAL_PRODUCERS` if an observed value was written twice, and
+    otherwise `_CONSISTENT`.
     """
     status = index_writers_and_readers(arrays, blocks, initial_value, evidence)
     if status != _CONSISTENT:
@@ -132,8 +138,8 @@ def follow_cas_chains(arrays: ProblemArrays, blocks: Blocks, initial_value: int,
             for first, last in ((blocks.first_reader[value], blocks.last_reader[value]), (consumer, consumer)):
                 if first == NONE:
                     continue
-                # This operation must take effect after all those visited before it. That is impossible if it had
-                # already returned when one of them was invoked.
+                # A chain such as write(1), read 1, cas(1, 2) must take effect in that order. So it is a violation if an
+                # operation returned before an earlier operation of its chain was invoked.
                 if returned[first] < latest_invocation:
                     evidence[0] = latest_invocation_op
                     evidence[1] = first
@@ -168,19 +174,22 @@ def check_register_with_unique_values(arrays: ProblemArrays, *, witness: bool = 
     blocks = group_operations_by_cas_chain(arrays)
     if not isinstance(blocks, Blocks):
         return blocks
-    # Find an order for the blocks, each of which is a write with the reads and cas operations that depend on it. Sort
-    # each block by its earliest return or its latest invocation, whichever comes first. On a tie, a block whose
-    # operations all overlap in time goes first (Gibbons & Korach call it a "backward zone").
+    # Put the blocks (each a write with its reads and cas operations) in order. A block's sort key is the smaller of two
+    # times: its earliest return and its latest invocation. On a tie, a block whose operations all overlap goes first.
+    # Gibbons & Korach call that a "backward zone".
     zone_starts = np.minimum(blocks.earliest_return, blocks.latest_invocation)
     is_forward_zone = blocks.earliest_return < blocks.latest_invocation
     order = np.argsort(2 * zone_starts + is_forward_zone, kind="stable")
-    # Check whether the sorted order violates real time. If it does, no other order can work. The sort puts two groups
-    # of operations in the wrong order only if real time requires each to precede the other.
+    # Only the sorted order of the blocks needs checking. Suppose that it puts block A before block B, although B's
+    # earliest return precedes A's latest invocation. A's sort key is at most B's, so it must be A's earliest return.
+    # That return then precedes B's latest invocation too. So each block must precede the other, and no order works.
     invocations = blocks.latest_invocation[order]
     conflicts = np.flatnonzero(blocks.earliest_return[order[1:]] < np.maximum.accumulate(invocations)[:-1])
-    # Two groups of operations always suffice as proof, because every cycle of "must precede" contains a cycle of two.
-    # To see why, take the group M with the latest invocation, and let the cycle continue M, N, P. Some operation of N
-    # returned before P's last invocation, and therefore before M's. So N must also precede M.
+    # Two blocks always suffice as evidence, because any cycle of "must precede" contains a cycle of two:
+    #
+    # 1. Let A be the block in the cycle with the latest invocation, and let the cycle continue A, B, C.
+    # 2. B must precede C, so an operation of B returned before C's latest invocation.
+    # 3. A's latest invocation is no earlier than C's, so B must also precede A.
     if len(conflicts):
         later = conflicts[0] + 1
         earlier = int(np.argmax(invocations[:later]))
@@ -237,8 +246,8 @@ def _build_witness(arrays: ProblemArrays, blocks: Blocks, block_order: Int64Arra
     block_rank = np.empty(len(block_order), np.int64)
     block_rank[block_order] = np.arange(len(block_order))
     order: Int64Array = np.lexsort((rank_in_block, block_rank[block_of_op]))
-    # An operation that neither reads nor writes a value, such as a ping, is legal anywhere. So it is inserted last, at
-    # a place that respects real time.
+    # An operation that neither reads nor writes a value, such as a ping, is legal anywhere. So order the other
+    # operations first, and then fit each such operation in where real time allows.
     noops = np.flatnonzero((arrays.requires == NONE) & (arrays.produces == NONE))
     if not len(noops):
         return order
@@ -251,13 +260,12 @@ def _insert_noops(arrays: ProblemArrays, order: Int64Array, noops: Int64Array) -
     A no-op is legal in every state, so its place only has to respect real time. It gets the earliest possible place:
     directly after all operations that returned before it was invoked.
 
-    This place is never too late. An operation that began after the no-op returned also began after all those operations
-    returned. So `order` already has it after them.
+    This place is never too late. Suppose that X returned before the no-op began, and Y began after the no-op returned.
+    Then X returned before Y began, so `order` already has Y after X.
     """
     by_return = np.argsort(arrays.returned[order], kind="stable")
-    # A no-op must follow every operation that returned before the no-op was invoked. If there are k such operations,
-    # they all lie within the first `prefix_lengths[k]` entries of `order`, and the no-op goes right after those
-    # entries.
+    # `prefix_lengths[k]` is the length of the shortest prefix of `order` that holds the first k operations to return.
+    # An operation that was invoked after exactly k returns can be inserted right after that prefix.
     prefix_lengths = np.concatenate([[0], np.maximum.accumulate(by_return + 1)])
     earlier_return_counts = np.searchsorted(arrays.returned[order][by_return], arrays.invoked[noops])
     indices = np.concatenate([order, noops])

@@ -38,7 +38,10 @@ def is_http_status_field_name(name: Any) -> bool:
 
 
 def are_http_statuses(values: Iterable[Any]) -> bool:
-    """Returns whether at least one value is an HTTP status, and all others indicate that there was no response."""
+    """Checks whether the values of a field look like HTTP statuses.
+
+    At least one value must be a status, such as 200. The rest may be markers for a missing response, such as 0 or -1.
+    """
     has_status = False
     for value in values:
         if status_code(value) is not None:
@@ -144,7 +147,8 @@ def _apply_status_to_operation(op: Op, name: str) -> Op:
             return msgspec.structs.replace(op, result=True)
         return op
     if code in REFUSALS and f == "cas" and op.type == OK and op.result in (None, op.value):
-        # Record the refusal as a cas that returned false, so that the model checks whether it was justified.
+        # Status 409 or 412 means that the server refused this cas. Record the result false, so that the model checks
+        # whether the register really held another value.
         return msgspec.structs.replace(op, result=False, error=None)
     if op.error is None:
         op = msgspec.structs.replace(op, error=value)

@@ -94,8 +94,8 @@ def _write_atomically(histories: dict[str, History], write: HistoryFileWriter, s
             with open(temporary_path, "wb") as file:
                 messages = write(histories[target], file)
             if len(histories) > 1:
-                # Many files may report the same kind of loss, with different details after a colon. Cut those details
-                # off, so that the duplicate messages can be merged.
+                # Each file may warn about data that the target format cannot hold. The warnings differ in the details
+                # after the colon. Cut those details off, so that duplicate warnings can be merged.
                 messages = [message.partition(": ")[0] for message in messages]
             losses += messages
         for target, temporary_path in temporary_paths.items():
