@@ -53,8 +53,8 @@ def check_single_leader(fixture: CheckFixture, collector: FindingCollector) -> N
 
 
 def _list_roles_with_leader(fixture: CheckFixture) -> tuple[RoleLayout, ...]:
-    # While the adapter is being checked, its `has_leader` flag is switched off. A store that declares no roles (kinds
-    # of nodes) then seems to have no leader. In that case, fall back to all of its nodes.
+    # If the adapter declares no roles (kinds of nodes), any node may be the leader, so return the single group of all
+    # nodes. `roles_with_leader` is empty in that case, because these checks switch off the adapter's `has_leader` flag.
     return fixture.topology.roles_with_leader or fixture.topology.roles
 
 
@@ -159,8 +159,8 @@ def _send_during_partition(
 ) -> list[tuple[PreparedUpdate, ClientResult]]:
     """Partitions all nodes from each other, sends test updates through each node's clients, and returns the results.
 
-    Shortly after sending, further requests from the clients are blocked, while responses still get through. So no retry
-    can reach the store. If an update takes effect, its first request must have caused that.
+    Each update must reach the store only once, so that its result can be compared with its effect. To prevent retries,
+    the clients' outgoing traffic is blocked shortly after sending. Responses still get through.
     """
     network = fixture.network
     assert network is not None
@@ -190,8 +190,10 @@ def _send_during_partition(
 def check_restart_of_all_nodes(fixture: CheckFixture, collector: FindingCollector) -> None:
     """Kills and restarts the nodes. If the adapter declares the store `durable`, earlier updates must survive.
 
-    Normally, all nodes are killed at once. An adapter that declares roles (kinds of nodes) can restrict this. Nodes
-    that would lose their data are then left running, and each role's limit on stopped nodes is respected.
+    Normally, all nodes are killed at once. If the adapter declares several kinds of nodes (roles), some may be spared:
+
+    - Nodes that lose their data in a restart, such as a cache, are not killed.
+    - If a role limits how many of its nodes may be down at once, only that many are killed.
     """
     updates = set_up_keys_for_test_updates(fixture, collector) if fixture.capabilities.durable else []
     fixture.run_updates_in_order([update.operation for update in updates], home=fixture.home)

@@ -35,8 +35,9 @@ NO_SHARED_STATE_ADVICE = (
 NO_CACHING_ADVICE = "Send each read to the node, and do not cache responses"
 STORE_IS_STALE = "the store has lost the write or returns a stale state"
 STORE_HAS_CONCURRENCY_BUG = "the store mishandles concurrent clients"
-# This pattern matches errors that mean that a connection was refused or closed. An overloaded store can cause these
-# errors even while the test blocks all of its responses. So they do not indicate a bug in the adapter.
+# This pattern matches the errors for a refused or closed connection. An overloaded store may refuse or close
+# connections, and the client notices this even while the test holds back all responses. So the adapter is not blamed
+# for these errors.
 CONNECTION_ERROR = re.compile(r"connect-failed|broken: (Connection|BrokenPipe|RemoteDisconnected)|\w*ConnectionError")
 
 
@@ -96,17 +97,13 @@ def _differs_only_in_format(result: Any, written: Sequence[int]) -> bool:
 def _report_stale_read(
     fixture: CheckFixture, collector: FindingCollector, read: str, key: str, stale: Any, written: int, *, home: str
 ) -> None:
-    """Reports a read that keeps returning an old value.
-
-    Either the adapter caches results, or the store itself serves old data. The report always suggests caching as the
-    cause.
-    """
+    """Reports a read that keeps returning an old value, and advises the adapter's author not to cache responses."""
     other_home = fixture.witness if home == fixture.home else fixture.home
     other_clients_value = fixture.run_or_raise(read, key, home=other_home, preferred_node=home)
     repeated_value = fixture.run_or_raise(read, key, home=home)
     store_explanation = None
-    # Name the store as a possible cause too, if a second client got the same old value from the same node. A read that
-    # sends no request at all cannot be the store's fault.
+    # The old value may come from a cache in the adapter, or from the store itself. Mention the store in the report only
+    # if the read really contacts it, and a second client gets the same old value from the same node.
     if other_clients_value == repeated_value == stale and not fixture.sends_no_request(read, key=key, home=home):
         store_explanation = STORE_IS_STALE
     problem = (
@@ -217,8 +214,8 @@ def _find_concurrency_problem(
 ) -> ConcurrencyProblem | None:
     """Runs concurrent clients that each write a key and read it back. Returns the first problem, or None.
 
-    Each node has one process for its clients. `homes` names a node for each client, and so decides which clients share
-    a process.
+    `homes` holds one node name for each client. Clients with the same node name run in the same process. For example,
+    ["n1", "n1"] runs two clients in one process, and ["n1", "n2"] runs them in separate processes.
     """
     keys = [fixture.new_key() for _ in homes]
     updates = [(update, key, value) for value, key in enumerate(keys, start=1)]
@@ -231,8 +228,9 @@ def _find_concurrency_problem(
             continue
         if fixture.read_until_equal(read, key, expected, home=fixture.home) != expected:
             return ConcurrencyProblem(update, "mixes up concurrent clients: one of them changed the value of another")
-        # Each key is written only once. So a stale read can only return an empty result, which is tolerated here. Any
-        # other wrong value must be the response to another client's read.
+        # Each key is written only once, so a correct read returns either that value or, if it is stale, nothing. A
+        # different value can only belong to another client's key. So this client has received another client's
+        # response.
         if read_result.value:
             return ConcurrencyProblem(read, "mixes up concurrent clients: one of them got the response of another")
     failures = [operation for operation in (*writes, *reads) if not operation.result.is_ok]

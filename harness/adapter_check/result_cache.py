@@ -1,13 +1,16 @@
 """Caches the result of testing an adapter for mistakes, so that the test need not be repeated before every run.
 
-The adapter is tested again if its file changes, or a module that it imports from its folder. The same holds for the
-programs that start its nodes, and for the test's own code.
+The adapter is tested again when any of these change:
 
-Otherwise, the result decides which later runs can skip the test:
+- The adapter's file, or a module that it imports from its folder.
+- The programs that start the nodes.
+- The code of the test itself.
 
-| result | runs that skip the test |
+A clean result is reused more widely than a doubtful one:
+
+| result of the test | later runs that reuse the result |
 |---|---|
-| passed on several nodes, without warnings | runs with the same build, or with any git revision of the store |
+| passed on several nodes, without warnings | all runs of this build, or of any revision of the adapter's `repository` |
 | passed with warnings, or on a single node | runs with the same build and number of nodes |
 | the store crashed or did not respond | runs with the same build, number of nodes and settings |
 | the adapter has a bug | none |

@@ -209,7 +209,7 @@ class AdapterCheckResult(msgspec.Struct, frozen=True):
 
 
 class ClusterCheckResult(msgspec.Struct):
-    """The problems that the adapter checks found on one cluster, and the checks that must be repeated."""
+    """The result of testing an adapter on one cluster: the problems found, and the tests to rerun to confirm them."""
 
     collector: FindingCollector
     steps_run: list[str] = []
@@ -341,9 +341,9 @@ def _run_on_new_cluster(
 
 
 def _save_logs(folder: Path, adapter: PreparedAdapter) -> str:
-    """Saves the logs of the test clusters, whose own folder is temporary, and returns the folder of the copy.
+    """Copies the test clusters' logs and other small files to the cache folder, and returns the path of the copy.
 
-    Copies all small files into Splitbrain's cache folder.
+    The copy is needed because the original `folder` is temporary.
     """
     target = cache_folder() / "trials" / f"{adapter.capabilities.name}-{adapter.digest}"
     shutil.rmtree(target, ignore_errors=True)
@@ -391,9 +391,9 @@ def _run_steps(
             collector.notes.append(f"{step.description} could not be tried: {error}")
         if len(collector.findings) > earlier_finding_count:
             result.steps_to_repeat.append(step)
-        # The first tests get `election_seconds` of extra time, because a new cluster may have no leader yet. Once a
-        # test has completed without killing or partitioning a node, there is a leader. So later tests get no extra
-        # time.
+        # A new cluster may have no leader yet, so the first tests keep retrying for `election_seconds`. This test has
+        # finished, which shows that a leader was elected. Unless the test has killed or partitioned nodes, that leader
+        # is still there, and later tests need no such wait.
         if not step.is_disruptive:
             election_seconds = 0.0
     result.is_complete = True

@@ -25,8 +25,9 @@ def check_watches(fixture: CheckFixture, collector: FindingCollector) -> None:
     try:
         _check_changes(fixture, collector)
     except WatchFailedError as error:
-        # This is only a warning, and the other checks go on, because the adapter may never use its watch method. For
-        # example, a subclass that adds authentication to etcd's adapter inherits that method.
+        # A broken watch causes only a warning, and the other checks go on, because the user may not need watches. For
+        # example, a user may subclass etcd's adapter to add authentication, and never update the inherited watch
+        # method.
         problem = f"fails although there is no fault: {error}"
         collector.add_finding(WATCH_METHOD, problem, ADVICE, "the store does not serve watches")
 
@@ -58,8 +59,9 @@ def _check_changes(fixture: CheckFixture, collector: FindingCollector) -> None:
 def _check_delete_of_missing_key(fixture: CheckFixture, collector: FindingCollector, prefix: str) -> None:
     """Checks that the adapter's `delete` does not claim to have changed anything if the key does not exist.
 
-    `delete` must return the revision of its change. If it returns another number, such as a count of deleted keys, a
-    run would expect watches to deliver that change. The run would then wrongly blame the store for losing it.
+    The harness treats any number that `delete` returns as the revision of a change, and expects watches to deliver that
+    change. A faulty adapter may return a count of keys or the store's current revision instead. A run would then blame
+    the store for losing a change that never happened.
     """
     key, last_key = f"{prefix}missing", f"{prefix}c"
     revision = fixture.run_or_raise("delete", key)

@@ -28,7 +28,7 @@ class OperatorCalls:
         stop_run: Callable[[BaseException], None],
         time_scale: float,
     ) -> None:
-        """Sets up the calls. `stop_run` is called if an adapter method keeps raising errors such as `TypeError`."""
+        """Stores the callbacks. `stop_run` is called if an adapter method keeps raising errors like `TypeError`."""
         self._call_adapter = call_adapter
         self._now = now
         self._stop_run = stop_run

@@ -48,10 +48,11 @@ class NotDone(Exception):
 
 
 class OutcomeUnknown(Exception):
-    """The operation may or may not have taken effect, and sending it again would not reveal which.
+    """The operation may or may not have taken effect, and the client must not retry it.
 
-    Normally, any exception means "outcome unknown". This one also tells the client not to retry, even if the store
-    recognizes retries (`System.deduplicates_retries`).
+    Other unexpected exceptions also mean "outcome unknown". But after those, the client does retry an update if the
+    store deduplicates retries (`System.deduplicates_retries`). Raise this exception if a retry could not reveal the
+    outcome.
     """
 
 
@@ -229,8 +230,8 @@ class System:
     result of `prepare`, and metadata of the run: `cluster` (local or docker), `run` (a unique id), `seed` and
     `node_count`. `node_count` is missing while a campaign only inspects the adapter."""
 
-    # The next attributes are optional, and deliberately have no default value here. They were added in a later
-    # release, so an older adapter may already use these names for something else.
+    # The following attributes are optional. They have no default values here, because a default could clash with an
+    # older adapter that already uses the same name for something else.
     roles: Mapping[str, Role]
     """The different kinds of nodes, if they are not all alike: {"db": Role(port=5432), "app": Role(count=2)}."""
     faults: str
@@ -355,7 +356,7 @@ class HttpResponse:
 
 
 class _OperationTrace:
-    """What one operation has done on the network: the last address, whether it sent a request, and the last response.
+    """Records which servers an operation has contacted, whether it has sent a request, and its last response.
 
     The current trace is kept in a context variable. A thread-local variable would not work, because an adapter's
     `async` methods run in the event loop's thread, and not in the thread of the client that started the operation.
@@ -446,7 +447,8 @@ def http_request(
     `body` is sent as JSON unless it is bytes. `port` replaces the node's client port.
 
     Raises:
-        Unreachable: connecting failed, and it is certain that the current operation has not sent anything yet.
+        Unreachable: connecting failed, and it is certain that the current operation has not sent anything yet. This
+            is a subclass of `NotDone`.
         OSError, HTTPException: any other failure. The operation may or may not have taken effect.
     """
     trace = _current_trace.get()
@@ -455,11 +457,11 @@ def http_request(
     try:
         connection = idle_connections.pop(address, None) or HttpConnection(*address, node.seconds)
     except OSError as error:
-        # `Unreachable` promises that the whole operation has sent nothing, and so had no effect. Raise the original
-        # error instead if that is not certain:
+        # Connecting has failed. `Unreachable` would tell the harness that the whole operation had no effect. That is
+        # not certain in two cases, so re-raise the `OSError` in those:
         # - The operation has already sent an earlier request.
-        # - There is no record of the operation's requests (`trace` is None). That happens in a thread that the adapter
-        #   has started itself, and the operation's other threads may have sent requests.
+        # - The adapter has started this thread itself (`trace` is None). The operation may then have sent requests from
+        #   another thread.
         if trace is None or trace.has_sent_request:
             raise
         raise Unreachable("connect-failed") from error

@@ -282,9 +282,8 @@ def compute_store_digest(
         return _hash_files(loaded.sources, deployment.compute_digest())
     if image_id:
         return _hash_files(loaded.sources, image_id)
-    # The hash of the store's sources has two parts, joined by "+". The first covers the files that git tracks, and the
-    # second covers untracked files. Use only the first part, because the campaign may write its log to an untracked
-    # file in the store's repository. That must not look like a change to the store.
+    # Ignore files that git does not track. Otherwise, a log file written into the store's repository would look like a
+    # change to the store. The digest has the form "TRACKED+UNTRACKED", so take the part before the "+".
     tracked_digest = str(loaded.settings.get("facts", {}).get("digest", "")).partition("+")[0]
     choice = msgspec.structs.replace(choice, settings={"run": "digest", "workloads": [], **loaded.settings})
     return _hash_files([*loaded.sources, *find_files_in_start_commands(choice, loaded.capabilities)], tracked_digest)
@@ -301,9 +300,10 @@ def prepare_adapter(
 ) -> PreparedAdapter:
     """Finds an adapter, installs its libraries, and calls its `prepare` method.
 
-    `options` holds the user's `--set` options as NAME=VALUE strings. `varied_options` holds the values of the
-    randomized settings in the same form. Pass None to derive those values from the seed. `role_counts` holds the user's
-    `--nodes ROLE=COUNT`.
+    - `options` holds the user's `--set` options, as NAME=VALUE strings.
+    - `varied_options` holds NAME=VALUE strings for the settings that the adapter lets the harness choose at random. If
+      it is None, the values are chosen here, using the run's random seed.
+    - `role_counts` holds the number of nodes of each kind, from `--nodes ROLE=COUNT`.
 
     Raises `UsageError` for an unknown adapter, build or setting, and `ClusterError` if the adapter fails.
     """
@@ -368,8 +368,8 @@ def _load_and_build(
     if explanation := explain_why_real_clusters_cannot_run():
         raise ClusterError(explanation)
     add_sbin_to_path()
-    # Pass `--build` on to the adapter only if the adapter itself must select a version of the store. It gets "" for the
-    # default version. It also gets "" for a container image, because the harness starts the image.
+    # `build` tells the adapter which version of the store to start. Leave it empty if the adapter has nothing to
+    # choose: either the user wants the default version, or the harness starts a container image.
     build = "" if is_image_build or choice.build == DEFAULT_BUILD else choice.build
     choice = msgspec.structs.replace(
         choice, build=build, libraries=install_adapter_libraries(Path(choice.file), print_message)

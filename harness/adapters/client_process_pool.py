@@ -62,7 +62,10 @@ class ClientProcess:
         on_node_state: Callable[[NodeState], None],
         on_error: Callable[[BaseException], None],
     ) -> None:
-        """Starts the process. `on_error` is called if it dies before `close`, since its operations never complete."""
+        """Starts the process.
+
+        If the process dies before `close`, its pending operations will never complete. `on_error` is then called.
+        """
         self.home = start.home
         self._on_node_state = on_node_state
         self._on_error = on_error
@@ -221,8 +224,8 @@ class ClientProcesses:
 
         `on_error` is called if a process dies before `close`, or if the adapter breaks the rules of the adapter API.
 
-        `watch_fd` asks the harness's polling thread to watch a file descriptor. The results of operations arrive that
-        way, so `on_completion` is called in the polling thread.
+        The harness's polling thread reads the results of operations from the processes, and calls `on_completion` for
+        each. `watch_fd` is the function that registers a process's output pipe with that thread.
         """
         self._processes: dict[str, ClientProcess] = {}
         self._unwatch_callbacks = []
@@ -254,7 +257,7 @@ class ClientProcesses:
         return self._processes[node].call_adapter(method, arguments, seconds, **flags)
 
     def start_polling_nodes(self, nodes: Sequence[str]) -> None:
-        """Makes the processes of these nodes poll `is_leader`, and report changes to `on_node_state`."""
+        """Starts polling `is_leader` for each node in `nodes`. Changes are reported to `on_node_state`."""
         for node in nodes:
             self._processes[node].send_control_message(StartPolling())
 

@@ -75,16 +75,12 @@ if TYPE_CHECKING:
 # A client backs off exponentially after each round in which every node has refused its operation.
 FIRST_BACKOFF_SECONDS = 0.04
 MAX_BACKOFF_SECONDS = 0.2
-# When a node fails a request, all clients in this process skip that node in their retries for a moment. Otherwise, they
-# would retry it hundreds of times a second during an outage. An operation's first attempt never skips a node.
-#
-# - If connecting failed, the node is skipped for UNREACHABLE_SECONDS.
-# - If the node refused the request (`NotDone`), it is skipped for REFUSAL_SECONDS. This starts to apply once an
-#   operation has tried every node.
-#
-# REFUSAL_SECONDS is short because the node may become the leader at any moment. Some bugs show only if requests reach a
-# new leader in its first milliseconds.
+# If a client cannot connect to a node, all clients in this process skip that node in their retries for this long.
+# Otherwise, they would retry it hundreds of times a second during an outage. First attempts never skip a node.
 UNREACHABLE_SECONDS = 0.1
+# An operation that has already tried every node also skips the nodes that refused a request (`NotDone`) within this
+# time. The time is short, because such a node may become the leader at any moment. Some bugs show only if requests
+# reach a new leader in its first milliseconds.
 REFUSAL_SECONDS = 0.03
 GRACE_SECONDS = 0.25  # An adapter method counts as hung if it has not returned this long after its deadline.
 MIN_ATTEMPT_TIMEOUT_SECONDS = 0.05
@@ -340,9 +336,9 @@ class AdapterClient:
         prefix = self._group.prefix
         if not prefix:
             return self._run_attempts(request)
-        # Put the run's unique prefix on both the key and the operation id. The id contains the client's name, by which
-        # a store may recognize retries and lock holders. Without the prefix, the store could confuse this client with
-        # one from an earlier run.
+        # Add the run's unique prefix to both the key and the operation id. The id includes the client's name, and a
+        # store may use that name to detect retries or to identify a lock's holder. Without the prefix, the store could
+        # confuse this client with a client of the same name from an earlier run.
         prefixed = msgspec.structs.replace(request, op=prefix + request.op, key=f"{prefix}{request.key}")
         if request.f != "transact":
             return self._run_attempts(prefixed)
@@ -581,8 +577,9 @@ class AdapterClient:
             return _rejected_attempt(node_name, "cas-refused", {})
         if request.f == RECEIVE and result is not None:
             element, acknowledge = result
-            # If `request.value` is set, pretend that this client dies before it can acknowledge the message. The checks
-            # of an adapter use this to test that the queue delivers the message again.
+            # To test that a queue redelivers unacknowledged messages, the harness can ask this client to drop the
+            # message. It does so by setting `request.value`. The client then acts as if it had died before
+            # acknowledging.
             if request.value:
                 acknowledge = _simulate_lost_client
             result = self._acknowledge_element(node_name, element, acknowledge, timeout_seconds)
@@ -622,8 +619,8 @@ class AdapterClient:
         except Exception as error:  # noqa: BLE001 - After any error, the acknowledgement may or may not have arrived.
             is_confirmed = False
             if not isinstance(error, OutcomeUnknown):
-                # The acknowledgement may not have arrived. Disconnect, which makes the store redeliver the element if
-                # it is still unacknowledged.
+                # Acknowledging the queue message has failed, so the store may still be waiting for the acknowledgement.
+                # Disconnect, so that the store redelivers the message in that case.
                 self._discard_connection(node_name)
                 if self._program:
                     self._program.stop()
@@ -643,8 +640,8 @@ class AdapterClient:
             self._connections[node.name] = connection
             self._connection_addresses[node.name] = last_contacted_address()
             self._contacted_addresses[node.name] = set(contacted_addresses())
-        # `connect` may have returned just a `Node`. That object still holds the timeout and the number of the operation
-        # that first connected, so return a copy with the current values.
+        # For a store that needs no connection, `connect` returns the `Node` itself. A `Node` also carries an
+        # operation's timeout and id. The cached one has those of an earlier operation, so return an updated copy.
         if isinstance(connection, Node):
             return copy_node(connection, seconds=node.seconds, operation=node.operation)
         return connection
@@ -679,9 +676,10 @@ def _was_refused(attempt: OperationAttempt) -> bool:
 
 
 def _refused_attempt(node_name: str, error: Exception, redirect: str | None, body: dict[str, Any]) -> OperationAttempt:
-    """Returns the record of an attempt that had no effect, so that the client may retry the operation.
+    """Returns the record of a request that had no effect, so that the client may retry the operation.
 
-    The field `definite` is true if the node responded with a refusal, and false if the node was unreachable.
+    Either the node responded with a refusal, or it could not be reached. The record's field `definite` is true only in
+    the first case.
     """
     return OperationAttempt(
         node_name, error=describe_error(error), sent=False, definite=redirect is not None, body=body
@@ -765,7 +763,7 @@ def _find_ignored_http_error(request: OperationRequest, result: Any) -> str | No
 
 
 def _simulate_lost_client() -> None:
-    """Simulates a client that dies before it acknowledges a queue message. It replaces the real acknowledgement."""
+    """Fails instead of acknowledging a queue message, to simulate a client that dies at that moment."""
     raise ConnectionError
 
 
@@ -814,8 +812,9 @@ def enforce_deadlines(clients: dict[int, AdapterClient], group: ClientGroup, cal
         first_overdue_at = min(map(attrgetter("overdue_at"), clients.values()), default=math.inf)
         if first_overdue_at <= now:
             replace_overdue_clients(clients, group, now)
-        # Sleep no longer than GRACE_SECONDS, because new operations may start during the sleep. None of them can become
-        # overdue sooner than that.
+        # Wake up at the next deadline, but after GRACE_SECONDS at the latest, to notice operations that start during
+        # the sleep. That is early enough, because every operation may run for at least GRACE_SECONDS before it is
+        # abandoned.
         deadlines = [now + GRACE_SECONDS, first_overdue_at]
         if calls is not None:
             deadlines += calls.report_overdue(now)

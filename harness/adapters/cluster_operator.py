@@ -1,9 +1,10 @@
 """Administers a running cluster through its adapter: changes the membership, transfers leadership, takes snapshots.
 
-The operator reaches every node directly, regardless of partitions. Callers repeat a request until it has worked,
-because a leader may refuse it or be gone. The evidence of success is what the nodes report afterwards: a new committed
-configuration, another leader in a later term, or a newer durable snapshot. The faults that use the operator are in
-`harness/faults/`.
+The faults in `harness/faults/` use the class `ClusterOperator` for these tasks. Its requests reach every node, even
+during a partition. A leader may refuse a request or be down, so callers must retry until the request has worked.
+
+A task counts as done only when the nodes report its result: a new committed configuration, another leader in a later
+term, or a newer snapshot on disk.
 """
 
 from __future__ import annotations
@@ -67,11 +68,11 @@ class ClusterOperator:
         custom_faults: Mapping[str, CustomFaultDeclaration] | None = None,
         call_adapter_or_raise: CallAdapter | None = None,
     ) -> None:
-        """Creates the operator.
+        """Prepares to send administrative requests, such as membership changes, to `nodes`.
 
-        `methods` lists the methods that the adapter implements. `recent_errors` is a function that takes method names
-        and returns their latest error messages. `call_adapter_or_raise` is like `call_adapter`, but raises
-        `AdapterError` if the method fails.
+        - `methods` lists the methods that the adapter implements.
+        - `recent_errors` is a function that takes method names, and returns their latest error messages.
+        - `call_adapter_or_raise` is like `call_adapter`, but raises `AdapterError` if the method fails.
         """
         self.nodes = tuple(nodes)
         self.maintenance_actions = tuple(maintenance_actions)

@@ -69,9 +69,9 @@ def read_compose_declaration(system: System) -> ComposeDeclaration | None:
     has_command = type(system).command is not System.command
     is_external = system.settings.get("cluster") not in {"local", "docker"}
     if has_command or is_external:
-        # This adapter starts its nodes itself or uses an external cluster, so its attribute `compose` may be unrelated
-        # to this feature. If `compose` is a property, reading it could fail or start containers. So look the attribute
-        # up without evaluating it.
+        # An adapter with its own `command` or an external cluster may be an older one, which uses the name `compose`
+        # for something else. If `compose` is a property, reading it could fail or start containers. So look the
+        # attribute up without evaluating it.
         compose = inspect.getattr_static(system, "compose", None)
     else:
         compose = getattr(system, "compose", None)

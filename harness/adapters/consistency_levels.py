@@ -3,14 +3,12 @@
 A store declares one of CONSISTENCY_MODELS, or a transaction isolation level such as "snapshot isolation". Any level
 that `check --consistency` accepts is allowed.
 
-Some workloads have no transactions. Under an isolation level, each of their operations counts as a transaction with one
-step. This has two consequences:
+If a workload has no transactions, each operation counts as a small transaction of its own. So at every isolation level,
+operations must be atomic, and acknowledged updates must not be lost. Stale reads are forbidden only at levels that
+respect real time, such as "strong snapshot isolation".
 
-- Stale reads are allowed, unless the level respects real time, as "strong snapshot isolation" does.
-- At every level, each operation must be atomic, and an acknowledged update must not be lost.
-
-With "totally available read committed", nodes may accept writes on both sides of a partition. An earlier write is then
-allowed to overwrite a later one.
+The level "totally available read committed" lets both sides of a partition accept writes. If both sides write the same
+key, the store may keep either value, even the older one.
 """
 
 from __future__ import annotations

@@ -85,10 +85,10 @@ class CustomFaultRunner:
         self._instances_by_fault_id: dict[str, CustomFault] = {}
 
     def call(self, method: str, node: Node, nodes: Sequence[Node], fault_id: str, seed: int) -> str | None:
-        """Calls a method of a user-defined fault, named as in "reshard.do". Exceptions other than `NotDone` propagate.
+        """Calls a method of a user-defined fault, named as in "reshard.do".
 
         For `do`, returns None on success, or the error message if the method raised `NotDone`. For `evidence`, returns
-        the text that shows that the fault has worked, or None if there is none.
+        the text that shows that the fault has worked, or None if there is none. All other exceptions propagate.
         """
         name, _, step = method.partition(".")
         if step == CustomFaultStep.DO:
@@ -103,8 +103,8 @@ class CustomFaultRunner:
         classes: Mapping[str, type[CustomFault]] = self._system.custom_faults
         instance = self._instances_by_fault_id[fault_id] = classes[name]()
         instance.system = self._system
-        # Treat `do` like a client operation. If its first `http_request` cannot connect, that call then raises
-        # `Unreachable`, which tells the harness that the fault has changed nothing.
+        # Start tracking HTTP requests, as for a client operation. If the fault's first request cannot connect,
+        # `http_request` then raises `Unreachable`. That tells the harness that the fault has changed nothing.
         begin_operation()
         try:
             self._await_result(instance.do(node, nodes, Random(seed)), node.seconds)  # noqa: S311 - not for security

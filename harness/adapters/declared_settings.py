@@ -21,8 +21,8 @@ TYPE_DESCRIPTIONS = {bool: "true or false", int: "a whole number", float: "a num
 def read_declared_settings(adapter_class: type[System]) -> dict[str, tuple[Any, ...]]:
     """Returns the values that an adapter declares for each of its settings, with the default first.
 
-    Several values, as in ("on", "off"), are the only allowed choices. A single value is just a default, and the user
-    may set any other value.
+    If a setting has several values, such as ("on", "off"), the user must choose one of them. If it has only one value,
+    that is the default, and the user may set any other value.
     """
     # Do not assume that `settings` is a dict: an adapter may use that name for something else.
     settings = cast("object", adapter_class.settings)

@@ -3,8 +3,8 @@
 For example, `is_leader` used to be called `leads`. An adapter class may define either name, and the other name becomes
 an alias for it. So old and new adapters can subclass each other, and `super()` works with both names.
 
-No alias is created if an old adapter defines `leads` and also has an unrelated helper called `is_leader`. Only the old
-name is correct in every case, so the harness always looks up the old name (`get_member_by_any_alias`).
+An old adapter may define `leads` and also have an unrelated helper called `is_leader`. No alias is created then. To
+avoid calling such a helper by mistake, the harness always calls `leads` (see `get_member_by_any_alias`).
 
 The old names of classes and functions, such as `ask`, are at the end of `api.py`.
 """
@@ -93,7 +93,7 @@ def copy_attribute_to_alias(adapter: object, name: str, value: object) -> None:
     if current not in ATTRIBUTE_ALIASES or _has_name_conflict(type(adapter), current):
         return
     if inspect.isdatadescriptor(inspect.getattr_static(type(adapter), name, None)):
-        # The attribute is a property, which its old name and its new name both refer to. So there is no value to copy.
+        # A property's old and new name already share one getter and setter, so both names see the new value.
         return
     other_name = EARLIER_NAMES[current] if name == current else current
     object.__setattr__(adapter, other_name, value)
@@ -124,11 +124,11 @@ def _find_definitions(adapter_class: type, current: str) -> list[tuple[type, str
 
 
 def _has_name_conflict(adapter_class: type, current: str) -> bool:
-    """Returns whether an adapter uses a member's current name and its earlier name for different things."""
+    """Returns whether an adapter uses an old and a new name, such as `leads` and `is_leader`, for different things."""
     definitions = _find_definitions(adapter_class, current)
     if len({owner for owner, _ in definitions}) < len(definitions):
-        # The same class defines both the old and the new name, such as `leads` and `is_leader`. Nobody would write the
-        # same method twice, so assume that the two are unrelated.
+        # One class defines both the old and the new name, such as `leads` and `is_leader`. If they meant the same
+        # thing, one definition would have been enough. So assume that they are unrelated.
         return True
     defined_names = {name for _, name in definitions}
     for owner, name in definitions:
@@ -138,8 +138,8 @@ def _has_name_conflict(adapter_class: type, current: str) -> bool:
         other_name = EARLIER_NAMES[current] if name == current else current
         inherits_other_name = other_name in defined_names or (owner, name) != definitions[-1]
         if inherits_other_name and _calls_own_method(value, other_name):
-            # One of the two methods calls the other, as in `def leads(self, node): return self.is_leader(node)`. Making
-            # one name an alias for the other would cause endless recursion.
+            # The adapter implements one name by calling the other, as in `def leads(self, node): return
+            # self.is_leader(node)`. If `is_leader` became an alias for `leads`, this method would call itself forever.
             return True
     return False
 

@@ -76,8 +76,8 @@ class PersistentErrorDetector:
         That is the case after PERSISTENT_COUNT errors that span at least `duration_ns`. Pass `healthy=True` if no
         injected fault can have caused the error.
         """
-        # If this call has worked before, ignore errors that a fault may have caused. A malformed response from the
-        # store is then more likely than a bug in the adapter.
+        # Do not blame the adapter if this call has worked before and a fault may have caused the error. Most likely,
+        # the fault made the store send a malformed response.
         if call in self._successes_since_error:
             if not healthy:
                 return False

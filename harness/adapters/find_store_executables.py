@@ -21,9 +21,10 @@ COMMAND_TIMEOUT_SECONDS = 10.0
 
 
 def find_files_in_start_commands(choice: AdapterChoice, capabilities: AdapterCapabilities) -> list[str]:
-    """Asks the adapter for the command line of one node of each role, and returns the existing files in them.
+    """Returns the existing files that the nodes' start commands mention, such as the store's executable.
 
-    No cluster is running at this point. A command that the adapter fails to return is left out.
+    The adapter is asked for the command of one node of each kind (role), without starting a cluster. If the adapter
+    fails to return a command, that command is skipped.
     """
     topology = capabilities.describe_topology(number_nodes(NODE_COUNT))
     with tempfile.TemporaryDirectory(prefix=temp_folder_prefix()) as folder:

@@ -172,9 +172,10 @@ def _is_run_result(path: str) -> bool:
 
 
 def _build_cache_root() -> Path:
-    """Returns the user's cache folder, or /var/cache/splitbrain for root if other users cannot enter root's home.
+    """Returns the folder in which builds of the store are cached. This is normally the user's cache folder.
 
-    Some stores refuse to run as root, and their nodes must still be able to read the built programs.
+    Some stores refuse to run as root, so their nodes run as another user, who must be able to read the build. If the
+    harness runs as root and root's home folder is private, /var/cache/splitbrain is therefore used instead.
     """
     if (
         os.geteuid() != 0

@@ -152,7 +152,7 @@ class AdapterCapabilities(msgspec.Struct, frozen=True):
     default_faults: str | None = None
     """The adapter's attribute `faults`."""
     has_readiness_check: bool = False
-    """Whether the adapter has roles and the method `ready(node)`."""
+    """Whether the adapter has `ready(node)`. Without roles, that method counts only if it has `@readiness_check`."""
     compose: ComposeDeclaration | None = None
 
     def describe_topology(self, node_ids: Sequence[str]) -> Topology:
@@ -245,8 +245,8 @@ def _find_adapter_class(module: ModuleType, path: Path, class_name: str) -> type
 def _configure_adapter(system: System, choice: AdapterChoice) -> None:
     """Passes the chosen build and settings to an adapter, and fills in methods that it lacks.
 
-    For example, an adapter without the set operations `add` and `members` gets its list operations `append` and
-    `elements` under those names.
+    For example, if an adapter supports lists but not sets, its list method `append` also serves as the set method
+    `add`.
     """
     adapter_class: Any = type(system)
     # Make renamed methods available under both their old and new names. This was already done when the class was
@@ -276,8 +276,8 @@ def read_capabilities(system: System, role_counts: Mapping[str, int] | None = No
     adapter_class = type(system)
     file = Path(inspect.getfile(adapter_class))
     methods = _list_public_methods(adapter_class)
-    # Most adapters have one method for each operation. An adapter that brings its own client class, as the built-in one
-    # does, has no such methods, and names its operations in `_operations` instead.
+    # Most adapters have one method for each operation. The built-in adapter instead runs operations in a custom client
+    # class. An adapter like that lists the names of its operations in `_operations`.
     listed_operations = {f.replace("-", "_") for f in getattr(adapter_class, "_operations", ())}
     if program := find_client_program(system):
         listed_operations |= program.operations
@@ -325,8 +325,8 @@ def _list_public_methods(adapter_class: type[System]) -> set[str]:
     methods = {
         CURRENT_NAMES.get(name, name)
         for name, _ in inspect.getmembers(adapter_class, callable)
-        # Find renamed methods only by their old names, such as `leads` for `is_leader`. The old name always exists, at
-        # least as an alias. The new name is unreliable, because an old adapter may use it for an unrelated helper.
+        # Skip the new names of renamed methods, such as `is_leader`, because an old adapter may use them for unrelated
+        # helpers. A real `is_leader` is still found, because it automatically gets its old name `leads` as an alias.
         if not name.startswith("_") and name not in EARLIER_NAMES
     }
     if _has_outdated_delete(adapter_class):
@@ -380,10 +380,10 @@ def _read_optional_declarations(system: System) -> _OptionalDeclarations:
 
 
 def _read_role_declarations(system: System, role_counts: Mapping[str, int]) -> dict[str, Any]:
-    """Reads the kinds of nodes that an adapter declares in `roles`, and its related members `faults` and `ready`.
+    """Reads the adapter's `roles` (kinds of nodes), its default `faults`, and whether it has a `ready` method.
 
-    If an adapter has no roles, `faults` and `ready` are ignored, because an older adapter may use these names for
-    something else. The exception is a `ready` method with the decorator `readiness_check`.
+    An adapter without roles may be old, and use the names `faults` and `ready` for something else. So its `faults` is
+    ignored, and its `ready` counts only if it is decorated with `@readiness_check`.
     """
     adapter_name = type(system).__name__
     has_leader = "is_leader" in _list_public_methods(type(system))
@@ -421,8 +421,9 @@ def _is_ready_marked_as_readiness_check(system: System) -> bool:
 def _mentions_roles(system: System) -> bool:
     """Returns whether it is safe to read the adapter's attribute `roles`.
 
-    An older adapter may have an unrelated property called `roles`, which fails without a running cluster. So a property
-    is read only if the adapter's source code contains "Role(".
+    An older adapter may have an unrelated property called `roles`, which fails without a running cluster. An adapter
+    that really declares roles has to create `Role` objects. So a property is read only if the source code contains
+    "Role(".
     """
     if not isinstance(inspect.getattr_static(system, "roles", None), property):
         return True

@@ -48,7 +48,7 @@ def locate_error(error: BaseException, adapter_file: Path) -> str:
 def find_adapter_line_of_thread(thread_id: int, adapter_file: Path) -> str:
     """Returns the line of the adapter that a thread is executing. This pauses all threads for some milliseconds."""
     # Get the stacks from `faulthandler`, because `sys._current_frames` can crash the interpreter. That function creates
-    # objects, so it can trigger a garbage collection. During the collection, the inspected thread may resume and free
+    # objects, so it can trigger a garbage collection. A finalizer may then let the inspected thread resume and free
     # the frames that are being read.
     with os.fdopen(os.memfd_create("stacks"), "w+b") as file:
         faulthandler.dump_traceback(file)
@@ -59,7 +59,7 @@ def find_adapter_line_of_thread(thread_id: int, adapter_file: Path) -> str:
     return _format_adapter_frame(frames, adapter_file)
 
 
-@lru_cache  # The cache pays off while a node is down, because each poll of that node fails at the same line.
+@lru_cache  # Cache the result, because the same stack trace recurs on every poll of a node that is down.
 def _format_adapter_frame(frames: StackFrames, adapter_file: Path) -> str:
     """Formats the innermost frame in the adapter's file, or else in the adapter's folder, or else in any file."""
     in_file = [frame for frame in frames if Path(frame[0]) == adapter_file]

@@ -17,8 +17,8 @@ import msgspec
 from splitbrain.harness.adapters.validate_operation_results import format_value, stringify_bytes_and_big_ints
 from splitbrain.harness.cluster import OperationRequest
 
-# These built-in operations have several arguments, such as the old and new value of `cas`. `client_threads.py` unpacks
-# those arguments and passes them as strings, so this module must skip them.
+# `bind_values` does not handle these built-in operations. `client_threads.py` converts their arguments to strings
+# itself, such as the old and the new value of `cas`.
 BUILTIN_OPERATIONS_WITH_SEVERAL_ARGUMENTS = frozenset({"cas", "cas-pair", "transfer", "transact"})
 SIGNATURE_CACHE_SIZE = 256
 
@@ -30,8 +30,9 @@ def bind_values(method: Callable[..., Any], connection: Any, request: OperationR
     call. Returns None if the method expects its arguments as strings instead.
     """
     value = request.value
-    # Workloads with user-defined invariants set `passes_values`, and always get unpacked arguments. For other
-    # workloads, a method that can take the value as one argument gets a string, which older adapters rely on.
+    # If the workload has user-defined invariants (`passes_values`), always pass the items as separate arguments.
+    # Otherwise, do so only if the method needs several arguments. An older adapter's `method(client, key, value)`
+    # expects the whole value as one string.
     if not request.passes_values:
         if request.f in BUILTIN_OPERATIONS_WITH_SEVERAL_ARGUMENTS or not isinstance(value, list | dict):
             return None

@@ -35,8 +35,8 @@ def prepare_compose_adapter(
 ) -> tuple[AdapterCapabilities, Deployment]:
     """Loads an adapter's Compose file. Returns the adapter's updated capabilities, and the containers to run.
 
-    `image_build` is the NAME from `--build image:NAME`, which is an error for such an adapter. Raises `UsageError` or
-    `ClusterError`.
+    Raises `UsageError` if the user has passed `--build image:NAME` (`image_build`), because the Compose file already
+    names the images. Other problems raise `UsageError` or `ClusterError`.
     """
     if image_build:
         raise UsageError(

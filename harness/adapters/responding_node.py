@@ -3,8 +3,9 @@
 A client is told which node to use, but the adapter or its client library may pick another one. The field `node` in the
 history can then be wrong.
 
-That field must stay as it is, because the labels of failures depend on it, and users keep lists of known failures by
-label. So the true node is stored separately in RESPONDERS_FILE. Only messages and reports use that file.
+Correcting that field could rename a failure, for example from `stale-read/leader` to `stale-read/follower`. Users'
+lists of known failures would then stop matching. So the right node is stored separately in RESPONDERS_FILE, and is used
+only in text for the user.
 
 This module runs in the adapter's environment, so it uses only the standard library and msgspec.
 """
@@ -25,8 +26,9 @@ from splitbrain.harness.cluster import OperationAttempt
 RESPONDERS_FILE = "responders.jsonl"
 # This placeholder is recorded if an external client program does not say which node responded to its request.
 UNKNOWN_NODE = "?"
-# The node that really responded is stored under this key in `OperationAttempt.body`. It has no field of its own,
-# because a new field would change the hash of every simulated run.
+# If a request was served by another node than the history shows, `OperationAttempt.body` names that node under this
+# key. A new field in `OperationAttempt` would be cleaner, but would change the hash by which each simulated run is
+# identified.
 RESPONDER_KEY = "responder"
 
 
@@ -45,9 +47,9 @@ def get_history_node(attempt: OperationAttempt) -> str:
 
 
 def add_responder(attempt: OperationAttempt, responder: str | None) -> OperationAttempt:
-    """Returns `attempt` with a record of the node that really responded. Pass None if that node is unknown.
+    """Returns `attempt` with a note that the node `responder` served it, unless the history already names that node.
 
-    Nothing is added if the history would already show the right node.
+    `responder` is None if it is unknown which node served the request.
     """
     if responder == get_history_node(attempt):
         return attempt
@@ -72,8 +74,8 @@ def has_contacted_several_nodes(
         return False
     port = last_address.rpartition(":")[2]
     node_addresses = {node.address for node in nodes}
-    # Count only connections to a node's client port, or to the port that was used last. For example, a Redis client
-    # first asks a sentinel on another port, but sends no operations there.
+    # Ignore helper connections that carry no operations, such as a Redis client's connection to a sentinel. Operations
+    # go either to a node's declared client port, or to the port that the library has contacted last.
     candidates = [address for address in addresses if address in node_addresses or address.endswith(f":{port}")]
     return len(set(map(resolve_node, candidates))) > 1
 

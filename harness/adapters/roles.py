@@ -120,7 +120,7 @@ def lay_out_roles(
 def _name_nodes(role_name: str, count: int) -> tuple[str, ...]:
     if count == 1:
         return (role_name,)
-    # Without a separator, the first node of the role `shard1` would be called shard11.
+    # If the role's name ends in a digit, put a hyphen before the node's number: `shard1-1` rather than `shard11`.
     separator = "-" if role_name[-1].isdigit() else ""
     return tuple(f"{role_name}{separator}{number}" for number in range(1, count + 1))
 
@@ -185,7 +185,10 @@ def _validate_leaders(roles: Mapping[str, Role], *, has_is_leader: bool) -> None
 
 
 def _validate_layouts(layouts: Sequence[RoleLayout]) -> None:
-    """Checks the rules that concern several roles: unique names, a role for clients, and a possible start order."""
+    """Checks that the adapter's roles (kinds of nodes) fit together, and raises `RoleError` if they do not.
+
+    All names must be unique, at least one role must serve clients, and no roles may wait for each other to start.
+    """
     names = Counter(name for layout in layouts for name in {layout.name, *layout.nodes})
     node_names = Counter(node for layout in layouts for node in layout.nodes)
     if repeated := [name for name, count in (names | node_names).items() if count > 1]:

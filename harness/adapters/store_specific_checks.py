@@ -24,7 +24,7 @@ class FailedAssertion:
 
 
 class ExtraCheck(StrEnum):
-    """An additional check that makes sense only for some stores. It runs only for stores that enable it."""
+    """An optional check in `harness/analysis/raft/`. It suits only some stores, so a store must enable it."""
 
     # RAFT_DISKS compares the Raft logs on the nodes' disks. It needs the built-in store's file format.
     RAFT_DISKS = "raft-disks"

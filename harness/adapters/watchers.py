@@ -169,8 +169,8 @@ class WatcherGroup:
         deadline = time.monotonic() + node.seconds * WAIT_SHARE_OF_TIMEOUT
         watcher = self._watchers.setdefault((prefix, request.watcher), Watcher())
         if request.until is not None:
-            # Give the connection a shorter timeout than the wait for the revision. An unresponsive node then causes an
-            # error, instead of looking like a watch that has stopped delivering events.
+            # This call waits until the watch reaches the revision `request.until`. Let connecting time out before that
+            # wait ends. Otherwise, an unresponsive node would look like a watch that has stopped delivering events.
             node = replace(node, seconds=min(node.seconds / 2, MAX_CONNECT_SECONDS))
         with watcher.lock:
             if request.resume or request.jump is not None:

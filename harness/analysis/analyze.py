@@ -282,7 +282,7 @@ def _with_control_findings(log: RunLog, findings: list[Finding]) -> list[Finding
 
     - A disk acknowledges an fsync without storing the data.
     - A power cut undoes unsynced changes to a directory.
-    - A node's files are corrupted. This note also lists the damage.
+    - A node's files are corrupted.
     """
     if any(fault.family == LYING_FSYNC_FAULT_TYPE for fault in log.schedule):
         findings = [Finding(Outcome.VIOLATION, Check.CONTROL), *findings]
@@ -317,6 +317,5 @@ def _summarize_faults_of_passed_run(log: RunLog) -> str:
     faults = "every fault" if len(started_faults(log)) == len(log.schedule) else "every fault that started"
     if log.baseline_end_ns:
         return f"{faults} took effect and recovered"
-    # With `--faults chaos`, a run can pass even if some faults had no effect. So this summary must not say "took
-    # effect".
+    # Do not claim that every fault took effect, because a run with `--faults chaos` can pass even if some did not.
     return f"{faults} recovered"

@@ -21,9 +21,9 @@ VARIABLE_NUMBERS = re.compile(r"\d{4,}|(?<=[A-Za-z.:-])\d+")
 
 
 class FailedOperation(msgspec.Struct, frozen=True):
-    """An operation during which an error occurred.
+    """An operation that ended with an error.
 
-    Usually, the operation failed. If a retry succeeded, the operation is recorded only if the error was a bug in the
+    An operation that succeeded on a retry is also represented by this class, if an earlier try hit a bug in the
     adapter.
     """
 

@@ -93,9 +93,9 @@ def check_workload_history(workload: str, events: Events, store_consistency: str
     verdict = check_linearizability(events)
     if consistency == LINEARIZABLE or verdict.rule in RULES_FORBIDDEN_AT_EVERY_LEVEL:
         return verdict
-    # This store does not promise linearizability, so the anomaly found so far, such as a stale read, may be allowed.
-    # But `verdict` describes only one key. Check the other non-linearizable keys too, because one of them may have an
-    # anomaly that is never allowed, such as a value that nobody wrote.
+    # This store does not promise linearizability, so some anomalies, such as stale reads, may be allowed. Others are
+    # never allowed, such as reading a value that nobody wrote. `verdict` covers only one key, so search the other
+    # non-linearizable keys for such anomalies.
     for other in check_remaining_invalid_keys(workload, events, verdict):
         if other.rule in RULES_FORBIDDEN_AT_EVERY_LEVEL:
             return msgspec.structs.replace(other, operations=verdict.operations, per_key=verdict.per_key)
@@ -113,8 +113,8 @@ def _check_linearizability(workload: str, check: HistoryChecker, events: Events)
 
 def _check_events(events: Events, model: Model, check: HistoryChecker) -> Verdict:
     history = History.from_events(events)
-    # `model.refuses` finds operations that the model cannot interpret. The workload sends only well-formed requests, so
-    # in such an operation it must be the store's response that is malformed.
+    # Look for a malformed operation, which the model cannot interpret. The workload's requests are always well-formed,
+    # so a malformed operation means that the store has sent a bad response.
     malformed = next((op for op in history if model.refuses(op)), None)
     if malformed is not None:
         return _malformed_result_verdict(history, model, malformed)

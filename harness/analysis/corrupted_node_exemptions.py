@@ -1,8 +1,10 @@
 """Finds the nodes whose files a fault has corrupted. The store is not blamed if such a node stops working.
 
 The node may exit or stop serving at any later time, and its copy of the data is not trusted. There is no time limit,
-because a store may read the damaged part long after the fault. Even a repair may not help: the store may have copied
-the wrong value, or truncated a log that it could not read.
+because a store may read the damaged part long after the fault.
+
+This holds even after the damaged file has been repaired. By then, the store may have copied the wrong value elsewhere,
+or truncated a log that it could not read.
 
 Wrong responses to clients, and failures of other nodes, still count as violations.
 """

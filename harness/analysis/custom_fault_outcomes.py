@@ -15,7 +15,7 @@ from splitbrain.harness.faults.catalog import FAULT_TYPES
 
 
 def find_interrupted_custom_faults(log: RunLog) -> set[str]:
-    """Returns the ids of the custom faults that had no effect while another fault was active."""
+    """Returns the ids of the user-defined faults that failed to take effect and overlapped with another fault."""
     custom_ids = {fault.id for fault in log.schedule if fault.family not in FAULT_TYPES}
     failures = [step for step in log.fault_steps if step.phase == FaultPhase.NO_EFFECT and step.fault in custom_ids]
     if not failures:

@@ -67,10 +67,11 @@ def find_leader_isolation_period(fault: Fault, log: RunLog) -> LeaderAbsence | N
 
 
 def _can_elect_leader(nodes: Collection[str], role: RoleLayout) -> bool:
-    """Returns whether these nodes are enough to replace the leader of their group (`role`), such as a shard.
+    """Returns whether `nodes` are enough to elect a new leader for their group of nodes, such as a shard.
 
-    That normally takes a majority of the group. The exception is a group with just a primary and one replica. There the
-    replica is enough, because nodes outside the group decide on the failover, as in Redis Cluster.
+    `role` describes the group. An election normally needs a majority of it. But if the group has just a primary and one
+    replica, the replica is enough, because nodes outside the group decide on the failover. Redis Cluster works that
+    way.
     """
     is_primary_with_replica = bool(role.name) and len(role.nodes) == 2
     return 2 * len(nodes) > len(role.nodes) or (is_primary_with_replica and bool(nodes))

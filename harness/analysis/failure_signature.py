@@ -38,8 +38,9 @@ VALUE_PATTERNS = (
 def violation_signatures(findings: Sequence[Finding]) -> tuple[str, ...]:
     """Returns a short label (signature) for each distinct violation in a run, such as `stale-read/follower`.
 
-    Likely root causes come first. If a node broke a protocol invariant, only that label is returned, because the other
-    violations are taken to be its consequences.
+    Likely root causes come first. If nodes broke protocol invariants, only the first label is returned, because the
+    other violations are taken to be its consequences. Anomalies that only the clients saw may have several causes, so
+    each gets its own label.
     """
     violations = [finding for finding in sort_root_causes_first(findings) if finding.is_store_failure]
     if violations and violations[0].check == Check.INVARIANT:
@@ -69,8 +70,8 @@ def normalize_rule_name(rule: str) -> str:
 
 def mask_variable_parts(message: str) -> str:
     """Replaces the names, numbers and values in the message of an assertion with `#`, as they differ between runs."""
-    # A message that was stored by an earlier run already has `#` in place of its numbers. Replace every number and
-    # every `#` with "0" first, so that stored and fresh messages give the same result.
+    # The message may have been masked before, and so have `#` in place of numbers. Turn every number and every `#` into
+    # "0", so that the patterns below treat masked and unmasked messages alike.
     message = re.sub(r"[\d#]+", "0", message)
     while (shorter := BRACKETED_VALUE.sub("#", message)) != message:
         message = shorter

@@ -83,8 +83,8 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
     def is_store_failure(self) -> bool:
         """Returns whether this finding reports something that the store has done wrong.
 
-        A `Check.CONTROL` finding has the outcome "violation" too, but is excluded. It only notes that the run had a
-        fault which no store can survive, such as a disk that ignores fsync.
+        That is true for all violations except those of the type `Check.CONTROL`. Those merely note that the run had a
+        fault which can break even a correct store, such as a disk that ignores fsync.
         """
         return self.is_violation and self.check != Check.CONTROL
 

@@ -119,8 +119,8 @@ def _anomaly_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[
         stale_indexes = {index for index in stale_indexes & served.keys() if served[index].invocation.get("final")}
     stale_indexes = stale_indexes or {first_index_by_rule.get(rules.STALE)}
     stale_reads = [served[index] for index in sorted(stale_indexes & served.keys())]
-    # Report further kinds of anomaly only if they suggest a separate bug. Skip the generic ones in `rules.GENERAL`,
-    # because almost any lost or late update causes them too.
+    # Besides the main anomaly, report other kinds of anomaly that suggest a separate bug. Skip the generic kinds in
+    # `rules.GENERAL`, because they are a side effect of almost any update that is lost or becomes visible too late.
     other_rules = [rule for rule in verdict_by_rule if rule not in {main_rule, *rules.GENERAL}]
     if stale_reads:
         other_rules.append(rules.STALE)
@@ -140,9 +140,9 @@ def _violated_rule(verdict: Verdict) -> str:
 
 
 def _verdicts_of_other_keys(log: RunLog, workload: str, consistency: str, verdict: Verdict) -> list[Verdict]:
-    """Returns a verdict for each invalid key that `verdict` does not already explain.
+    """Explains the anomalies on other keys than the one that `verdict` is about. Returns one verdict for each key.
 
-    Returns nothing if a node has violated a Raft invariant, because that violation explains all anomalies.
+    Returns an empty list if a node has violated a Raft invariant, because that violation explains all anomalies.
     """
     if log.findings_of_checks(Check.INVARIANT):
         return []
@@ -163,16 +163,17 @@ def _split_stale_reads_by_role(finding: Finding, stale_reads: list[ServedOperati
     roles = NodeRoles(log)
     read_roles = [roles.role_during(read.node, read.invocation["t"], read.end_ns) for read in stale_reads]
     for index, role in enumerate(deduplicate_roles_by_root_cause(read_roles or [UNKNOWN_ROLE])):
-        # The first finding keeps the checker's explanation, if there is one. The others quote one stale read each.
+        # For the first role, reuse the checker's explanation of the stale read, if there is one. For every other role,
+        # describe one of its stale reads as an example.
         if index == 0 and finding.evidence:
             yield msgspec.structs.replace(finding, part=role)
             continue
         example = stale_reads[read_roles.index(role)]
         described_role = role
         if (responder := log.responders.get(example.invocation.get("op", ""))) is not None:
-            # The history names the wrong node for this read, so `role` was looked up for the wrong node. Name the real
-            # node in the message, without a role. The finding itself keeps `role`, so that the failure's label stays
-            # the same.
+            # Another node than the one in the history served this read, and we do not know whether it was a leader or a
+            # follower. So the message names that node without a role. `part` still gets `role`, because changing it
+            # would break users' lists of known failures.
             example, described_role = example._replace(node=responder), UNKNOWN_ROLE
         evidence = _describe_stale_read(example, described_role, read_roles.count(role), is_additional=index > 0)
         yield msgspec.structs.replace(finding, part=role, node=example.node, evidence=evidence)

@@ -1,8 +1,10 @@
-"""Converts the results of earlier releases, which stored failures only as messages, to findings and signatures.
+"""Converts result files from earlier releases to the current format.
 
-Releases up to 0.2 told failures apart by their wording. This is the only module that still knows that wording, so the
-quoted phrases below must never change. Its functions are called once, where a stored file is loaded. All other code
-compares findings (`findings.py`).
+Releases up to 0.2 stored a failure only as a message, and told failures apart by their wording. Today, a failure is a
+structured `Finding` (`findings.py`) with a short label (signature), such as `stale-read/follower`.
+
+The conversion happens when a file is loaded, so no other module needs to know the old wording. The phrases quoted below
+must never change, because they have to match old files.
 """
 
 from __future__ import annotations
@@ -86,9 +88,9 @@ CAUSE_BY_PHRASE = {
     "knows to have lost its own": "follows",
     "and lost what was committed": "lost",
 }
-# Old releases labelled failures as "<rule>: <text>". For the rules in this set, the text can name a specific cause. If
-# that cause is not recognized, the label is kept as it is. Shortening it to "<rule>" would make it match failures with
-# any cause.
+# Old releases reported a broken invariant as "<invariant>: <text>". For the invariants in this set, the text may name
+# one specific cause. So an unrecognized text must not be dropped. In a list of known failures, "<invariant>" alone
+# would hide the violations with all other causes too.
 RULES_SIGNED_BY_CAUSE = {
     "commit-on-quorum",
     "configuration-in-force",
@@ -112,15 +114,18 @@ INVARIANT_REASON = re.compile(r"safety: (?P<rule>[a-z-]+): (?P<evidence>.*)", re
 # needs no conversion.
 PREFIXES_THAT_QUOTE_NODES = ("assertion/", "exit/", "log/", "liveness/")
 RULE_NAME = re.compile(r"[a-z]+(?:-[a-z]+)*")
-# This pattern matches a number, or the ellipsis that old releases put in place of a variable value. Current signatures
-# have "#" for both.
+# This pattern matches a number, or the ellipsis that old releases put in place of a variable value. Both are replaced
+# with "#" when an old failure message is converted to the current format.
 NUMBER_OR_ELLIPSIS = re.compile(r"[\d\u2026]+")
 # This pattern matches an old message that ends with its cause, in the form "a node ...: <cause>".
 MESSAGE_WITH_CAUSE = re.compile(r"a node.*: \w", re.DOTALL)
 
 
 def load_stored_findings(result: Any) -> list[Finding]:
-    """Returns the findings of a stored result, which is the content of a run.json or a struct decoded from a file."""
+    """Returns the findings, such as violations, of a saved run. Results from old releases are converted.
+
+    `result` is either a dict with the content of run.json, or a msgspec struct that was decoded from a file.
+    """
     is_json = isinstance(result, dict)
     fields = result if is_json else msgspec.structs.asdict(result)
     if not fields.get("findings"):
@@ -231,8 +236,9 @@ def upgrade_signature(signature: str) -> str:
         return prefix
     if cause := _find_cause_in_message(rest):
         return f"{prefix}/{cause}"
-    # If the old label names no cause, return just the rule, which matches failures with any cause. If it names a cause
-    # that is not recognized, leave it unchanged. It then matches nothing, and so cannot hide unrelated failures.
+    # Shorten an old "<invariant>: <text>" to "<invariant>" only if the text names no specific cause. In a list of known
+    # failures, the short form covers every cause, so it could hide unrelated bugs. An unrecognized cause is left
+    # unchanged, and then matches no failure at all.
     return signature if _names_a_cause(prefix, rest) else prefix
 
 

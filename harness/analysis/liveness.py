@@ -52,8 +52,8 @@ def findings_for_missing_final_reads(log: RunLog, exited_nodes: set[str]) -> lis
         return [_finding_with_logged_error(log, *culprit, is_proved=is_proved)]
     if is_proved:
         return [Finding(Outcome.VIOLATION, Check.LIVENESS, "reads", evidence=_describe_missing_reads(log))]
-    # The store is not provably at fault, so report nothing. The run still cannot pass: successful final reads are a
-    # pass criterion, so it ends as inconclusive.
+    # Report no violation, because something other than the store may have caused the missing responses. The run will
+    # end as inconclusive, because it can pass only if the reads at its end succeed.
     return []
 
 
@@ -80,8 +80,8 @@ def _has_adapter_worked_before(log: RunLog) -> bool:
         final_read = WORKLOADS[workload].final
         if (workload, final_read) in succeeded:
             return True
-        # Some workloads read only at the end of the run, so there is no earlier read to show that the adapter works.
-        # For such a workload, any successful operation is proof enough.
+        # Some workloads never read until the end of the run. For those, assume that the adapter works if any other
+        # operation of the workload has succeeded.
         if final_read not in WORKLOADS[workload].kinds and any(name == workload for name, _ in succeeded):
             return True
     return False

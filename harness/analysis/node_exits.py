@@ -116,9 +116,10 @@ def _exit_signature(node_exit: NodeExit) -> str:
 
 
 def _has_crashed_while_serving(event: NodeEvent) -> bool:
-    """Returns whether the node accepted connections before it crashed.
+    """Returns whether the node crashed after it had begun to accept connections.
 
-    An "address already in use" error means that it did not: another process was listening on its port.
+    Returns False if the node failed with "address already in use". In that case, the connections were accepted by
+    another process on the same port.
     """
     return event.fields["crashed"] and ADDRESS_IN_USE not in event.fields.get("first_error", "").lower()
 

@@ -17,7 +17,7 @@ So their criteria are weaker:
 - The cluster recovered from every fault that started.
 
 The harness extends a run if more time could meet a missing criterion (`find_criteria_needing_longer_run`). The criteria
-stay the same in an extended run.
+stay the same, so extending a run never lowers the bar.
 """
 
 from __future__ import annotations
@@ -65,12 +65,12 @@ FAILED_PHASE_DESCRIPTIONS = {
 """Once a fault has reached one of these phases, the run cannot pass, however long it continues."""
 
 MIN_SUCCESSES_PER_KIND = 5
-# While faults are injected, operations must succeed at no less than this fraction of their rate before the faults.
+# While faults are injected, the average rate of successes must be at least this fraction of the rate before the faults.
 MIN_RATE_SHARE_UNDER_FAULTS = 0.10
 MIN_READ_RATE_SHARE_IN_PARTITIONS = 0.05
-# An election still counts as caused by killing the leader if it happens up to this long after that node restarts.
+# After the leader is killed, a new leader must be elected. The deadline is this long after the killed node restarts.
 ELECTION_GRACE_NS = 3 * SECOND
-# If the harness itself could not run for this long, the test machine was overloaded. The store is then not blamed for
+# If the harness itself stalls for this long, the test machine is overloaded. The store is then not blamed for
 # responding too late.
 MAX_HARNESS_STALL_NS = 2 * SECOND
 MAX_NAMED_KEYS = 5
@@ -133,8 +133,8 @@ def _criteria_without_baseline(log: RunLog) -> list[PassCriterion]:
 def find_criteria_needing_longer_run(log: RunLog) -> dict[PassCriterion, str]:
     """Returns the requirements for a pass that the run has not met yet, but could meet by running longer.
 
-    Each requirement is mapped to the name of the fault to inject for it. The result is empty if the run can no longer
-    pass anyway.
+    The result maps each requirement to the fault that the longer run should inject. For example, if too few reads have
+    succeeded during partitions, it needs another partition. The result is empty if the run can no longer pass anyway.
     """
     if not log.fault_types or not _can_still_pass(log):
         return {}
@@ -215,10 +215,10 @@ def _started_type_criteria(log: RunLog) -> dict[str, PassCriterion]:
 
 
 def _explain_skipped_fault(log: RunLog, fault: Fault) -> str | None:
-    """Returns why a fault was abandoned after it had begun, if the store was the reason. Otherwise returns None.
+    """Returns why a user-defined fault or a file corruption was started but then given up. Otherwise returns None.
 
-    This applies only to user-defined faults and to file corruption. For example, every node may have refused a
-    user-defined fault. A longer run would not help then.
+    The cause lies in the store. For example, every node may have refused the fault. So the user should be shown this
+    reason, rather than advised to run for longer.
     """
     steps = log.steps_by_phase(fault.id)
     depends_on_store = fault.family not in FAULT_TYPES or fault.family == BIT_ROT.name
@@ -248,9 +248,9 @@ def _aimed_fault_criteria(log: RunLog) -> dict[str, PassCriterion]:
 
 
 def _interrupted_type_criteria(log: RunLog) -> dict[str, PassCriterion]:
-    """Checks that each type of user-defined fault took effect at least once, even if other faults interrupted it.
+    """Requires one effective fault of each user-defined type that other faults have interrupted.
 
-    The result lists only the types that were interrupted.
+    For example, if a kill has interrupted a backup, at least one other backup must have worked.
     """
     return {
         name: _minimum_count_criterion(f"{name} faults that took effect", 1, count, "use fewer --faults")
@@ -347,15 +347,15 @@ def _criteria_for_load_under_faults(log: RunLog) -> Iterator[tuple[PassCriterion
     under_all_faults = _count_successes(log, start_ns, last_counted_ns)
     for kind in log.operation_kinds:
         share = round(MIN_RATE_SHARE_UNDER_FAULTS * in_baseline[kind] * planned_duration_ns / log.baseline_end_ns)
-        # When two builds are compared (`plan.side` is set), require only the fixed minimum of successes. Clients then
-        # run at full speed until the first fault, so a minimum derived from that rate would be too high.
+        # When two builds are compared (`plan.side` is set), clients run at full speed until the first fault. A minimum
+        # based on that peak rate would be too high, so such runs need only MIN_SUCCESSES_PER_KIND successes.
         is_frequent = share > MIN_SUCCESSES_PER_KIND and not log.plan.side
-        # An operation that often succeeded before the faults must keep a fraction of that rate. Only the planned fault
-        # period counts, so a store that rejected its clients cannot make up for it in an extension. An operation that
-        # rarely succeeds needs just a few successes, which may also come during an extension.
         if is_frequent:
+            # Count only the successes during the planned faults, even if the run was extended. A store that rejected
+            # its clients during those faults must not pass by serving them later.
             minimum, count = share, under_planned_faults[kind]
         else:
+            # This operation needs only a few successes. They may also come from extra time that was added to the run.
             minimum, count = MIN_SUCCESSES_PER_KIND, under_all_faults[kind]
         if count >= minimum:
             advice = ""
@@ -372,9 +372,9 @@ def _criteria_for_load_under_faults(log: RunLog) -> Iterator[tuple[PassCriterion
 def _find_start_of_faults(log: RunLog) -> int:
     """Returns the time from which successful operations count as having happened under faults.
 
-    That is normally the end of the fault-free period. But if the store has several kinds of nodes (roles), the first
-    fault may come later. Successes before that fault must not count, or a store could pass without ever serving again
-    after it.
+    That is normally the planned start of the faults. But for a store with several kinds of nodes (roles), the schedule
+    can begin with an idle period, so the start of the first fault is used. Otherwise, a store that never recovers from
+    its first fault could pass on the successes from that idle period.
     """
     if not log.plan.roles:
         return log.baseline_end_ns
@@ -427,7 +427,7 @@ def _partition_read_criteria(log: RunLog) -> list[PassCriterion]:
         return []
     functions = {f for _, f in log.operation_kinds}
     if "read" in functions:
-        # Count only reads. If the workloads have no reads at all, any successful operation counts instead.
+        # Only reads can reveal stale data, so count just those. If no workload has a `read` operation, count all.
         functions = {"read"}
     read_times = sorted(end_ns for end_ns, _, f, type_ in log.completions if f in functions and type_ == "ok")
     baseline_count = bisect_right(read_times, log.baseline_end_ns)
@@ -435,7 +435,7 @@ def _partition_read_criteria(log: RunLog) -> list[PassCriterion]:
     minimum = max(1, round(MIN_READ_RATE_SHARE_IN_PARTITIONS * baseline_count * duration_ns / log.baseline_end_ns))
     count = counted_until_ns = 0
     for start_ns, end_ns in sorted(periods):
-        # Skip the time that an earlier, overlapping partition has covered, so that no read is counted twice.
+        # Partitions may overlap. Count a read only once, even if it happened during two partitions.
         uncounted_start_ns = max(start_ns, counted_until_ns)
         count += max(0, bisect_right(read_times, end_ns) - bisect_right(read_times, uncounted_start_ns))
         counted_until_ns = max(counted_until_ns, end_ns)
@@ -450,8 +450,8 @@ def _partition_periods(log: RunLog) -> list[tuple[int, int]]:
     """
     periods = []
     for fault in log.schedule:
-        # Skip a partition if the user chose its target, or if the store has several kinds of nodes (roles). It may then
-        # cut off a node that every read needs, such as the only database.
+        # Do not expect reads to succeed if the partition may cut off an essential node, such as the only database. That
+        # can happen if the user chose the partition's target, or if the store has several kinds of nodes (roles).
         if fault.family != PARTITION.name or ":" in fault.parameters.get(VARIANT_PARAMETER, "") or log.plan.roles:
             continue
         steps = log.steps_by_phase(fault.id)
@@ -507,10 +507,15 @@ def _can_replace_leader(log: RunLog, fault: Fault) -> bool:
 
 
 def _election_criteria(log: RunLog) -> list[PassCriterion]:
-    """Checks that killing the leader led to a new election in at least half of the cases, and at least once."""
+    """Checks that enough kills of the leader led to a new election.
+
+    The minimum is half the number of kills that hit the leader, rounded down, but at least one. For example, three
+    kills need one election, and four kills need two.
+    """
     started_ids = {fault.id for fault in started_faults(log)}
-    # The run may end before a scheduled kill starts. Ignore such a kill if it was waiting for an event. But keep it if
-    # it had a fixed start time, so that a very slow run cannot pass without ever replacing a leader.
+    # An election is required if any kill of the leader was scheduled, even if the run ended before that kill.
+    # Otherwise, a very slow run could pass without ever replacing a leader. The exception is a kill that waited for an
+    # event that never happened.
     kills = [
         fault
         for fault in log.schedule

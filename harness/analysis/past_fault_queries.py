@@ -120,8 +120,8 @@ def describe_lost_data(log: RunLog, node: str, at_ns: int) -> list[str]:
 def _data_lost_by_node(step: FaultProgress, node: str) -> dict[str, Any]:
     """Returns the details of the unsynced data that a node has lost in a power cut."""
     lost: dict[str, Any] = step.evidence.get("lost") or {}
-    # A `crash` fault, recognized by its "point", hits one node and stores the details directly. A `power` fault stores
-    # them in a dict by node.
+    # A `crash` fault hits a single node, so `lost` is already that node's record. Only its evidence has the key
+    # "point". A `power` fault can hit several nodes, so there `lost` maps each node to its record.
     return lost if "point" in step.evidence else lost.get(node, {})
 
 

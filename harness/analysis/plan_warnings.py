@@ -16,7 +16,8 @@ from splitbrain.harness.faults.kill import KILL
 from splitbrain.harness.faults.schedule import generate_schedule
 from splitbrain.harness.util.text import join_with_and
 
-# About this many operations are needed to get one successful compare-and-set, which is the rarest kind of success.
+# This number is used to estimate how many operations a run needs in order to pass. Compare-and-set succeeds least
+# often: clients send about this many operations of all kinds for each successful compare-and-set.
 OPERATIONS_PER_RAREST_SUCCESS = 10
 
 

@@ -62,12 +62,12 @@ class ReplicaComparison:
         self._differences: Differences = {}
         self._stable_since_ns = start_ns
         self._stable_rounds = 0
-        self._all_read_ns = start_ns  # The last time at which every replica with differing data could be read.
+        self._all_read_ns = start_ns  # When the replicas that disagree were last all readable.
         self.finding: Finding | None = None
         self.summary: str | None = None  # The result as text. It is None until the comparison is over.
 
     def run_round(self, now_ns: int) -> None:
-        """Reads all replicas once and compares them. Sets `summary` if the comparison has reached its result."""
+        """Reads all replicas once and compares them. Sets `summary` when no more rounds are needed."""
         states = {node: state for node in self._nodes if (state := self._read_replica(node)) is not None}
         differences = find_differences(states)
         if differences and not self._contains_client_keys(states):

@@ -4,7 +4,7 @@ Usage may grow with the amount of data, but not with the number of past operatio
 the run with the middle third. The first third is skipped, because caches and logs are still filling up.
 
 Restarts reset a node's memory, and so could hide a leak. The check therefore also looks at each node's longest-lived
-process, and compares the last two thirds of that process's lifetime.
+process, and compares the last third of its lifetime with the middle third.
 
 Growth makes a run inconclusive rather than a violation, because the protocol sets no limit and an allocator may keep
 freed memory. A run with too few measurements is inconclusive too.
@@ -26,9 +26,9 @@ from splitbrain.harness.faults.force_snapshot import SHORT_LOG_LIMITS, SNAPSHOT
 
 MIN_RUN_SECONDS = 120.0  # A shorter run says nothing about growth.
 MIN_SAMPLES_PER_THIRD_OF_RUN = 10
-# To find a leak within one process, its lifetime is split into thirds, and the last two are compared. Each needs this
-# many memory measurements. The number is low, because a frequently killed process rarely lives longer than half a
-# minute.
+# To find a leak within one process, the middle and the last third of its lifetime are compared. Both thirds need this
+# many memory measurements. More cannot be required, because with frequent kills a process rarely lives longer than half
+# a minute.
 MIN_SAMPLES_PER_THIRD_OF_PROCESS = 8
 # A node's median memory usage may grow by this fraction without counting as a leak, because the clients keep adding
 # data.
@@ -64,7 +64,9 @@ class NodeUsage(msgspec.Struct, frozen=True):
 class ResourceCheck(msgspec.Struct, frozen=True):
     """The content of `checks/resources.json`."""
 
-    verdict: str  # "valid", or "unknown" if a node's memory or disk usage grew or was measured too rarely.
+    # The verdict is "unknown" if a node's memory or disk usage grew, or if there were too few measurements. Otherwise
+    # it is "valid".
+    verdict: str
     reason: str
     broken: list[str]  # `broken` holds a message for each unmet criterion.
     nodes: dict[str, NodeUsage]
@@ -86,7 +88,7 @@ def check_resource_growth(lines: Iterable[Mapping[str, Any]], plan: Plan) -> Res
     memory = {node: usage.rss for node, usage in nodes.items()}
     disk = {node: usage.data for node, usage in nodes.items()}
     process_memory = {node: usage.rss_of_longest_process for node, usage in nodes.items()}
-    # Skip nodes whose processes were all too short-lived to reveal a memory leak. All nodes run the same code, so a
+    # Skip a node if none of its processes lived long enough to reveal a memory leak. All nodes run the same code, so a
     # leak would also show on the remaining nodes.
     long_lived = {
         node: growth for node, growth in process_memory.items() if growth.samples >= MIN_SAMPLES_PER_THIRD_OF_PROCESS

@@ -43,7 +43,10 @@ def _has_hit_role(fault: Fault, step: FaultProgress, role: RoleLayout) -> bool:
 
 
 def sum_faults_by_role(counts_of_runs: Sequence[FaultsByRole]) -> FaultsByRole:
-    """Adds up the counts of several runs. Each role gets an entry for each fault type that any of the runs had."""
+    """Adds up, over several runs, how often each type of fault hit each kind of node (role).
+
+    Every role gets a count for every fault type that occurred in any run, even if that count is 0.
+    """
     entries = [(role, counts) for faults_by_role in counts_of_runs for role, counts in faults_by_role.items()]
     fault_types = [fault_type for _, counts in entries for fault_type in counts]
     totals = {role: dict.fromkeys(fault_types, 0) for role, _ in entries}
@@ -54,9 +57,10 @@ def sum_faults_by_role(counts_of_runs: Sequence[FaultsByRole]) -> FaultsByRole:
 
 
 def describe_roles_never_hit(faults_by_role: FaultsByRole) -> list[str]:
-    """Returns a report line for each kind of node (role) that was never hit by one of the run's fault types.
+    """Returns a report line for each kind of node (role), naming the run's fault types that never hit that kind.
 
-    For example, the line "cache, by kill faults" means that no cache node was ever killed.
+    For example, the line "cache, by kill faults" means that no cache node was ever killed. A role that was hit by every
+    fault type gets no line.
     """
     lines = []
     for role, counts in faults_by_role.items():

@@ -66,8 +66,9 @@ class RunLog(msgspec.Struct):
     # The clients run without any faults until this time. With `--faults chaos` there is no such period, and this is 0.
     baseline_end_ns: int
     faults_end_ns: int
-    # The original value of `faults_end_ns`, if the run was extended with extra faults because it had tested too little.
-    # Otherwise this is 0. Replays, including those for shrinking, set it from the start to prevent any extension.
+    # If a run has tested too little, it is extended with extra faults, and this field keeps the original
+    # `faults_end_ns`. Otherwise it is 0. A run is never extended once this field is set, so shrinking sets it in
+    # advance.
     planned_faults_end_ns: int = 0
     fault_types: tuple[str, ...] = ()  # A pass requires a fault of each of these types.
     # The fault types that `--faults chaos` has left out, because they do not work on this machine.
@@ -195,11 +196,13 @@ class RunLog(msgspec.Struct):
 def create_run_log(plan: Plan, faults: tuple[Fault, ...], periods: tuple[int, int, int] = (0, 0, 0)) -> RunLog:
     """Creates the empty log of a new run.
 
-    A replay passes `periods` to copy the timing of the original run. It holds three times, and 0 selects the default:
+    A replay passes `periods` to copy three times from the original run:
 
     1. When the faults begin.
     2. When the faults end.
     3. The originally planned end of the faults, if the run was extended with extra faults.
+
+    Pass 0 for any of these times to use its default.
     """
     baseline_end_ns, faults_end_ns, planned_faults_end_ns = periods
     if CHAOS in plan.faults:

@@ -1,11 +1,11 @@
-"""Determines the role that a node had when it served a stale read, such as leader, deposed leader or follower.
+"""Determines the role that a node had when it served a stale read.
 
-The other two roles are a newly elected leader and a node that has just restarted. Stale reads from different roles
-usually come from different bugs, so they are reported separately. This works for any store whose leaders are known.
+The roles are: leader, newly elected leader, deposed leader, follower, and recently restarted node. Stale reads from
+different roles usually come from different bugs, so they are reported separately. This works for any store whose
+leaders are known.
 
-One bug can show in several roles, though. Suppose that followers serve reads from their local state. Then deposed
-leaders and restarted nodes serve stale reads too. A new leader may do the same, because it may still lag behind, or the
-time of its election may be inexact. Only stale reads from an established leader would point to a second bug.
+One bug can show in several roles, though. For example, if followers serve reads from their local state, then so do
+deposed leaders and restarted nodes. `EXPLAINED_ROLES` lists these cases.
 """
 
 from __future__ import annotations
@@ -31,6 +31,8 @@ ELECTION_REPORT_DELAY_NS = 500 * MILLISECOND
 CATCH_UP_AFTER_RESTART_NS = 2 * SECOND
 EXPLAINED_ROLES = {
     UNKNOWN_ROLE: {RESTARTED},
+    # If followers serve stale reads, a new leader may do so too, because it may still lag behind. Elections are also
+    # reported late, so it may still have been a follower. But that bug cannot explain stale reads from a stable leader.
     FOLLOWER: {DEPOSED_LEADER, RESTARTED, NEW_LEADER},
     RESTARTED: {DEPOSED_LEADER},
     LEADER: {NEW_LEADER},
@@ -94,10 +96,10 @@ def was_elected_during_operation(elected_ns: int, start_ns: int, end_ns: int, ti
 
 
 def deduplicate_roles_by_root_cause(roles: Iterable[str]) -> list[str]:
-    """Takes the role of the serving node for each stale read, and returns the roles that point to separate bugs.
+    """Returns one node role for each separate bug behind a run's stale reads, the most frequent role first.
 
-    The most frequent role comes first. For example, "follower" and "deposed-leader" are reduced to "follower". If
-    followers serve reads without checking with the leader, deposed leaders will do so too.
+    `roles` lists who served each stale read. For example, ["follower", "deposed-leader"] gives ["follower"]. One bug
+    explains both: if followers serve reads without asking the leader, deposed leaders will do so too.
     """
     counts = Counter(roles)
     explained = {other for role in counts for other in EXPLAINED_ROLES.get(role, ())}

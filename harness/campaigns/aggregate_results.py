@@ -57,8 +57,9 @@ class FailureBucket(msgspec.Struct):
     cell: int
     example: FailureExample
     runs: int = 0
-    # How often each symptom appeared when the failing runs were simulated again with other random timing. One bug can
-    # show several symptoms, so failures with similar counts probably share a cause.
+    # The failing runs are simulated again with other random timing, where the same bug may cause other kinds of
+    # failure. This counts how often each kind appeared. If two failures lead to a similar mix, they probably come from
+    # one bug.
     variant_signatures: Counter[str] = msgspec.field(default_factory=Counter)
 
 
@@ -69,7 +70,7 @@ class FailureGroup(msgspec.Struct):
 
     @property
     def signatures(self) -> list[str]:
-        """Returns the group's signatures, the most frequent one first."""
+        """Returns the labels of the failures in this group, such as `stale-read/follower`, the most frequent first."""
         counts: Counter[str] = Counter()
         for bucket in self.buckets:
             counts[bucket.signature] += bucket.runs
@@ -227,9 +228,8 @@ class CampaignResults:
         )
         bucket = self.buckets.setdefault((result.cell, signature), FailureBucket(signature, result.cell, example))
         bucket.runs += 1
-        # Count the symptoms of this failure, which are later used to group failures by cause. A simulated failure may
-        # have been rerun with other random timing, so include the symptoms of those reruns. Without reruns, there is
-        # just one symptom.
+        # Count the kinds of failure that appeared when this run was simulated again with other random timing. These
+        # counts are later used to group failures by cause. If the run was not repeated, count just its own failure.
         bucket.variant_signatures.update(result.variant_signatures.get(plain_signature, {signature: 1}))
         if run_folder and (not bucket.example.run or example.operation_count < bucket.example.operation_count):
             bucket.example = example

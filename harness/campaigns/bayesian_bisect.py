@@ -86,8 +86,8 @@ class CommitPosterior:
         probabilities = self.first_bad_probabilities()
         is_untestable = np.isin(np.arange(len(probabilities)), list(self.untestable))
         indexes, total = [], 0.0
-        # An untestable commit is as likely as the next testable one, because no run can tell them apart. List the
-        # testable commit first, because the failure can actually be observed there.
+        # If a commit cannot be tested, it ties with the next testable commit as the suspect, because no run can tell
+        # them apart. List the testable commit first, because the failure can actually be observed there.
         for index in np.lexsort((is_untestable, -np.round(probabilities, 6))):
             indexes.append(int(index))
             total += probabilities[index]

@@ -24,7 +24,8 @@ MIN_RUNS_BEFORE_SKIPPING = 2
 # Each simulator process does this many runs. Batching pays off because starting a process takes about as long as ten
 # runs.
 SIMULATED_BATCH_SIZE = 10
-# The search gives up if the bad revision does not fail in this many batches of runs.
+# Before bisecting, the failure must be reproduced on the revision that the user has marked as bad. Give up after this
+# many tries, each of which is one batch of runs.
 MAX_BATCHES_UNTIL_FIRST_FAILURE = 60
 
 CommitReplayer = Callable[[str, int, int], ReplayStatistics]
@@ -122,8 +123,8 @@ class _BisectSearch:
         if not self._posterior.failures[bad_index]:
             runs = f"{format_count(self._run_count - self._batch_size, 'run')} of {self._commits[bad_index][0][:12]}"
             raise UsageError(f"the failure did not occur in {runs}: is that the revision that the run tested?")
-        # `splitbrain shrink` may already have repeated the failing run. Those runs are added to the results of the bad
-        # commit, so that the search starts with a better estimate of how often the failure occurs.
+        # `splitbrain shrink` may already have replayed the failing run several times. Count those replays as results
+        # for the bad commit, so that bisection starts with a better estimate of how often the failure occurs.
         earlier_failures, earlier_runs = earlier_recurrence
         self._posterior.record_runs(bad_index, earlier_failures, earlier_runs - earlier_failures)
 
@@ -141,7 +142,8 @@ class _BisectSearch:
         """Replays the failing run on one commit, and records how often it failed and passed.
 
         If no replay either passes or shows the failure, the commit is marked as untestable. That takes at least two
-        replays, because a single one may be spoiled by a busy machine.
+        replays, because a single one may be spoiled by a busy machine. A `ClusterError` or `UsageError` marks the
+        commit as untestable at once.
         """
         commit, title = self._commits[index]
         skip_reason = ""

@@ -76,7 +76,7 @@ class Detection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     found: int  # The number of searches that found the bug.
     limit_seconds: float = msgspec.field(name="limit")
     seeds: float  # The median number of seeds that a search for the bug tried.
-    # The median of the simulated time that a search for the planted bug took.
+    # The median simulated time until a search found the bug or gave up.
     simulated_seconds: float = msgspec.field(name="simulated")
     cpu_seconds: float = msgspec.field(name="cpu")  # The median of the CPU time that a search for the planted bug took.
     failures: dict[str, int]  # How often each check detected the bug, by the check's name.

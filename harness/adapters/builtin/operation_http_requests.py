@@ -348,8 +348,8 @@ def _to_operation_attempts(attempts: Sequence[Got]) -> tuple[OperationAttempt, .
 def _has_regular_result(attempts: Sequence[Got], *, is_get: bool) -> bool:
     """Returns whether a request's outcome is known, so that the operation can go on to its next request.
 
-    That is the case after a success. It is usually also the case after an ordinary rejection, such as "key not found"
-    or a compare-and-set mismatch.
+    The outcome is known after a success. It is also known after a rejection such as "key not found", unless an earlier
+    try of the same request may have taken effect.
     """
     if not attempts:
         return False

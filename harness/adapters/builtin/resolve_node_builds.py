@@ -123,8 +123,8 @@ def get_simulator_overrides_for_bug(build: str) -> dict[str, Any]:
     if bug is None:
         return overrides
     if bug.build.limits.lease_drift:
-        # Leader leases are safe only if the clock drift stays within a bound, so keep the simulated drift within it.
-        # With more drift, even a correct node could serve stale reads, and a violation would not prove the bug.
+        # Keep the simulated clock drift within the bound that this build's leader leases assume. With more drift, even
+        # a correct node could serve stale reads. A failing run would then not show that the build is buggy.
         overrides["lease_drift"] = bug.build.limits.lease_drift
     if bug.build.limits.snapshot_entries != Limits().snapshot_entries:
         overrides["compacts"] = True
@@ -269,9 +269,9 @@ def hash_simulator_sources() -> str:
 
 
 def add_limits_to_command_line(build: NodeBuild, limits: Limits) -> NodeBuild:
-    """Returns a copy of `build` with `limits`, such as the snapshot interval, added to the node's command line.
+    """Returns a copy of `build` whose command line sets the node's `limits`, such as the snapshot interval.
 
-    If the build has a planted bug that needs a specific value for a limit, that value is kept.
+    Some builds contain a deliberate bug that needs a specific value for a limit. That value is never overridden.
 
     Raises:
         ClusterError: The build is a git revision whose node does not have the option --limits.

@@ -31,10 +31,10 @@ class ClientProgram:
 
         Args:
             command: the command that starts the program.
-            operations: the operations that the program supports, by the names of an adapter's methods.
+            operations: the names of the operations that the program supports, such as ["read", "write", "cas"].
             make: the command that builds the program before each run.
             folder: the working directory of both commands, relative to the adapter's file.
-            arguments: a function `(adapter, node, nodes)` that returns further words for the command line.
+            arguments: a function `(adapter, node, nodes)` that returns extra command line arguments.
         """
         if not _is_list(command) or not command:
             raise TypeError(f'the command of ClientProgram is {command!r}; it must be a list of words: ["./client"]')
@@ -73,7 +73,8 @@ class ClientProgram:
     def list_files(self) -> list[str]:
         """Returns the files that appear in the commands that build and start the client program.
 
-        If one of these files changes, the harness tests the adapter for mistakes again.
+        These files count as part of the adapter. So if one changes, the cached result of checking the adapter is
+        discarded.
         """
         paths = {os.path.normpath(self.folder / word) for word in (*self.command, *self.make)}
         # Use `os.path.isfile`, because `Path.is_file` raises an error if a command line argument is too long to be a

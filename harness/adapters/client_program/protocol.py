@@ -85,7 +85,8 @@ def convert_argument(f: str, value: Any) -> Any:
     """
     if isinstance(value, dict):
         return value
-    # The argument of `receive` is not sent, because it only tells the harness whether to acknowledge the message.
+    # Do not send the argument of the queue operation `receive` to the client program. That argument only tells the
+    # harness whether to acknowledge the received message.
     if value is None or f == "receive":
         return None
     if not isinstance(value, list | tuple):
@@ -102,7 +103,7 @@ def encode_line(message: Hello | Request) -> bytes:
 
 
 def validate_ready(line: bytes) -> None:
-    """Raises `ProtocolError` unless a program's first line accepts this version of the protocol."""
+    """Raises `ProtocolError` unless the first line that a client program prints names our protocol version."""
     try:
         version = msgspec.json.decode(line, type=Ready).protocol
     except (msgspec.DecodeError, ValueError, RecursionError) as error:

@@ -70,7 +70,8 @@ class ProgramSession:
         self._process: ProgramProcess | None = None
         self._is_ready = False
         self._started_at = 0.0
-        # After a request times out, the program is killed if it has not responded by this time. Otherwise this is None.
+        # The time at which the client program is killed if it still has not responded to a timed-out request. It is
+        # None while no such response is outstanding.
         self._hung_at: float | None = None
         self._log_name = ""
         self._request_id = 0
@@ -174,7 +175,10 @@ class ProgramSession:
         raise NotDone(response.error or "refused", leader=response.leader or "", final=bool(response.final))
 
     def _receive(self, decode: Callable[[bytes], T], deadline: float) -> T:
-        """Returns the program's next message. Raises `TimeoutError`, or `ProgramFailedError` after stopping it."""
+        """Returns the client program's next message, or raises `TimeoutError`.
+
+        If the program has exited or violated the protocol, stops the program and raises `ProgramFailedError`.
+        """
         assert self._process is not None
         try:
             return decode(self._process.receive_line(deadline))

@@ -64,7 +64,7 @@ class Refused(NotDone):
 
 @cache
 def open_client_message_log(folder: Path) -> MessageLog:
-    """Returns the log of the messages that clients exchange with the node in this folder."""
+    """Opens `clients.jsonl` in a node's folder. That file logs the messages between the node and its clients."""
     return MessageLog(os.open(folder / "clients.jsonl", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644))
 
 
@@ -318,7 +318,7 @@ def grid_topology(names: Sequence[str]) -> dict[str, list[str]]:
     }
 
 
-# The following aliases keep subclasses working that were written for earlier releases.
+# These are the old names of renamed functions. Adapters written for earlier releases may still use them.
 diary_at = open_client_message_log
 elements = json_to_scalars
 grid = grid_topology

@@ -98,7 +98,10 @@ def encode_message(message: Mapping[str, Any]) -> bytes:
 
 
 class PeerLink:
-    """Sends messages to another node or to the services. It never blocks, and drops expired messages."""
+    """Sends messages to another node, or to Maelstrom's services such as `lin-kv`, without ever blocking.
+
+    A message is dropped if the queue is full, or if it has waited for longer than MESSAGE_TTL_SECONDS.
+    """
 
     def __init__(self, connect: Callable[[], Awaitable[Streams]], receive_replies: ConnectionHandler) -> None:
         self._connect = connect

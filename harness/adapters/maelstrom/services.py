@@ -83,10 +83,10 @@ class SequentialKv:
         version = self._rng.randint(oldest_version, self._newest_version)
         old_state = self._states[version - self._newest_version - 1]
         new_state, response = apply_kv_request(old_state, request)
-        # The request has just run on a random, possibly old version of the data. If the request changed the data, run
-        # it again on the newest version, because updates must not be based on old data. A write of the value that the
-        # random version already holds changes nothing, so it never reaches the newest version.
+        # If the request has not changed the randomly chosen version, treat it like a read. This includes a write of the
+        # value that this version already holds.
         if new_state != old_state:
+            # Updates must not be based on old data, so run the request again on the newest version.
             new_state, response = apply_kv_request(self._states[-1], request)
             if new_state != self._states[-1]:
                 self._states.append(new_state)
@@ -154,7 +154,8 @@ class Services:
 
         self.servers = []
         for path in paths:
-            # The path of a Unix socket is limited to 107 bytes, so the socket is bound through its folder's descriptor.
+            # The path of a Unix socket is limited to 107 bytes. To stay below that, open the socket's folder, and refer
+            # to it by the short path /proc/self/fd/N.
             folder_fd = os.open(path.parent, os.O_PATH)
             server = socketserver.ThreadingUnixStreamServer(f"/proc/self/fd/{folder_fd}/{path.name}", ServiceHandler)
             os.close(folder_fd)

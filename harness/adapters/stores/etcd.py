@@ -76,9 +76,9 @@ def parse_watch_responses(lines: Iterable[bytes]) -> Iterator[Change | Progress]
         for event in result.get("events", ()):
             value = None if event.get("type") == "DELETE" else b64decode(event["kv"].get("value", ""))
             yield Change(int(event["kv"]["mod_revision"]), b64decode(event["kv"]["key"]), value)
-        # Ignore progress notifications until etcd has confirmed the watch with `created`, as etcd's own client does. An
-        # earlier notification can arrive ahead of the watch's first events, and would wrongly claim that they were
-        # delivered.
+        # Ignore progress notifications until etcd has confirmed the watch with `created`, as etcd's own client does.
+        # Before that confirmation, a notification can overtake the watch's first events, which would then seem to be
+        # lost.
         if is_created and not result.get("events"):
             yield Progress(int(result["header"]["revision"]))
         is_created = is_created or "created" in result
@@ -103,10 +103,11 @@ class Etcd(System):
     maintenance: Sequence[str] = ("compact", "defragment", "download_snapshot", "move_leader")
 
     def __init_subclass__(cls) -> None:
-        """Stops runs from picking random settings for a subclass that overrides `prepare` or `environment`.
+        """Turns off the random choice of settings in a subclass that overrides `prepare` or `environment`.
 
-        Those two members pass the settings on to etcd. If a subclass replaces one, a randomly picked setting might
-        never reach etcd, although the run would report it. A subclass can still declare `varied` itself.
+        Those two members pass the settings on to etcd. If a subclass replaces one, a run might report a setting that
+        never reached etcd. To turn the random choice back on, the subclass can list the settings in its own `varied`
+        attribute.
         """
         super().__init_subclass__()
         if "varied" not in vars(cls) and ("prepare" in vars(cls) or callable(cls.environment)):
@@ -262,7 +263,7 @@ class EtcdLock(Etcd):
 
     @contextmanager
     def held(self, node: Node, key: str) -> Iterator[None]:
-        """Holds the lock of a key, while another thread keeps the lease alive."""
+        """Holds an etcd lock on `key` during a `with` block. A background thread keeps renewing the lock's lease."""
         lease = self.call(node, "lease/grant", {"TTL": LEASE_SECONDS})["ID"]
         is_released = threading.Event()
 

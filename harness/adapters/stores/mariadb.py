@@ -3,9 +3,10 @@
 # ///
 """The adapter for MariaDB with Galera: registers, lists and transactions.
 
-Every node accepts updates, so clients need not look for a leader. Each one uses the node to which it is assigned.
+Every node accepts updates, so clients need not look for a leader. Each client stays with its assigned node.
 
-The adapter starts the `mariadbd` in PATH, with the Galera library of the same installation, or else with Debian's.
+The adapter starts the `mariadbd` that is in PATH. It uses the Galera library from the same installation if there is
+one, and Debian's Galera library otherwise.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ SYNCED = "4"  # This value of `wsrep_local_state` means that a node has caught u
 #
 # Normally, one Galera node starts first, and the others copy its data. The script avoids that copying. At the first
 # start, it gives every node the same empty database, and state files that list all nodes as members. Galera then
-# behaves as if an existing cluster were restarting after a crash.
+# behaves as if an existing cluster were restarting after all its nodes had crashed.
 #
 # On later starts, the script asks InnoDB for the last replicated transaction and passes it to the server, as Debian's
 # service does.

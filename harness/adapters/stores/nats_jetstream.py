@@ -53,7 +53,8 @@ FILLER = bytes(1_000_000)  # A filler message is just below NATS's limit on the 
 # The `purge` action publishes this many filler messages of 1 MB, to make JetStream start a new file for the stream.
 # JetStream does that after at most 8 MB.
 FILLER_COUNT = 9
-# A watch uses the settings of an "ordered consumer", as the watches of NATS's client libraries do.
+# These settings make NATS deliver a stream's messages in order, without acknowledgements or redelivery. NATS's client
+# libraries use the same kind of consumer (an "ordered consumer") for their watches.
 WATCH_CONSUMER = {
     "deliver_policy": "by_start_sequence",
     "ack_policy": "none",
@@ -104,7 +105,10 @@ async def request_all(connection: Client, subject: str, bodies: Sequence[object]
 
 
 async def find_next_messages(connection: Client, stream: str, subject: str, starts: Sequence[int]) -> Successors:
-    """Returns the subject's first message from each of these sequence numbers on. A missing stream is an error."""
+    """For each sequence number in `starts`, returns the subject's first message at or after that number, or None.
+
+    Raises `APIError` if the stream does not exist.
+    """
     queries = [{"seq": start, "next_by_subj": subject} for start in starts]
     responses = await request_all(connection, f"$JS.API.STREAM.MSG.GET.{stream}", queries)
     for response in responses:
@@ -123,10 +127,12 @@ async def call_api(connection: Client, subject: str, body: object = None) -> Any
 
 
 async def consume_in_order(connection: Client, stream: str, subject: str, start: int) -> AsyncIterator[Msg]:
-    """Yields the messages of a new consumer from the sequence number `start` on.
+    """Creates a NATS consumer, and yields its messages, starting at the sequence number `start`.
 
-    NATS may drop a message on its way to the client, which must notice that from the consumer's own numbering. That
-    raises OSError. A message that the consumer itself skips leaves no such trace, and is left to the checker.
+    NATS may drop a message between the consumer and the client. The consumer numbers the messages that it sends, so
+    this function notices the gap and raises `OSError`.
+
+    If the consumer itself skips a message, there is no gap in its numbers. The history checker finds that bug later.
     """
     inbox = connection.new_inbox()
     subscription = await connection.subscribe(inbox)
@@ -208,7 +214,9 @@ class Nats(System):
         cluster = CLUSTER.format(node=node, routes=routes) if len(nodes) > 1 else ""
         interval = self.settings["sync_interval"]
         options = []
-        if interval != "2m":  # The default is left out, because NATS 2.9 does not know this setting.
+        # Write `sync_interval` only if it differs from the default, so that the default configuration also works with
+        # NATS 2.9, which lacks this setting.
+        if interval != "2m":
             options.append(f"sync_interval: {interval}")
         if self.settings.get("cipher", "none") != "none":
             options.append(f'cipher: {self.settings["cipher"]}, key: "{ENCRYPTION_KEY}"')
@@ -312,7 +320,10 @@ class NatsKv(Nats):
         return int(await client.bucket.put(key, value.encode()))
 
     async def delete(self, client: Connected, key: str) -> int | None:
-        """Sends the same request as `KeyValue.delete`, which does not return the revision."""
+        """Deletes a key, and returns the revision of the deletion.
+
+        The request is sent directly, because the library's `KeyValue.delete` does not return the revision.
+        """
         response = await client.connection.jetstream().publish(f"$KV.splitbrain.{key}", headers={KV_OP: KV_DEL})
         return int(response.seq)
 
@@ -334,7 +345,11 @@ class NatsKv(Nats):
         return True
 
     async def find_entry(self, client: Connected, key: str) -> RawStreamMsg | None:
-        """Sends the same request as `KeyValue.get`, which cannot tell a missing bucket from a missing key."""
+        """Returns the latest entry for a key, or None if the key does not exist.
+
+        The request is sent directly, because the library's `KeyValue.get` would report a missing bucket as a missing
+        key.
+        """
         direct = self.settings["reads"] == "any"
         entry = await find_message(client.connection, self.stream_name, subject=f"$KV.splitbrain.{key}", direct=direct)
         if entry and KV_OP in (entry.headers or {}):  # A message with this header is the tombstone of a deleted key.
@@ -347,11 +362,10 @@ class NatsStream(Nats):
 
     @cached_property
     def last_starts(self) -> dict[str, list[int]]:
-        """A cache that speeds up reading lists. For each list, it holds the sequence numbers of earlier lookups.
+        """Caches, for each list, the sequence numbers that the previous read asked NATS for.
 
-        A list is read one message at a time, by asking NATS for the first message at or after a sequence number. Each
-        lookup normally has to wait for the previous response. With the numbers cached, a read can send all lookups at
-        once.
+        Reading a list takes one request per element: "return the first message at or after sequence number N". Each N
+        is normally known only from the previous response. With this cache, a read can send all its requests at once.
         """
         return {}
 
@@ -365,10 +379,11 @@ class NatsStream(Nats):
         await client.jetstream().publish(f"splitbrain.{key}", element.encode())
 
     async def elements(self, client: Client, key: str) -> list[str]:
-        """Follows the subject from message to message. NATS returns only one for each request.
+        """Returns the elements of a list, fetching each with a request of its own.
 
-        A round trip for each element would overload the clients. So the requests that the last read needed are sent
-        at once. Every element still comes from a response to this read.
+        Waiting for one response after another would overload the clients. So this method repeats all requests of the
+        previous read in one batch, and then fetches newer elements one by one. Only the requests are cached, never the
+        elements.
         """
         subject = f"splitbrain.{key}"
         successors = await find_next_messages(client, self.stream_name, subject, self.last_starts.get(key, [1]))

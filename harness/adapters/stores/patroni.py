@@ -25,9 +25,12 @@ from splitbrain.harness.adapters.stores.etcd import Etcd
 
 REST_PORT = 8008
 SUPERUSER = "postgres"
-# Clients log in as this ordinary user, so that they cannot use up the connections that are reserved for superusers.
-# While no synchronous standby responds, each commit blocks and holds its connection, so all other connections fill up.
-# A diverged standby then needs a reserved connection to run pg_rewind. Without one, the cluster would never recover.
+# Clients log in as this ordinary user, so that they cannot take the connections that are reserved for superusers.
+#
+# Clients can use up all unreserved connections, because commits block while no synchronous standby responds. A blocked
+# commit keeps its connection even after the client has given up.
+#
+# To recover from that state, a diverged standby must run pg_rewind, which needs a free connection.
 CLIENT_USER = "client"
 # Reserve many connections for superusers. Even a client that is about to be rejected briefly occupies a connection
 # slot, so clients could exhaust a small reserve.

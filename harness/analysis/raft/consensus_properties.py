@@ -1,10 +1,10 @@
 """Summarizes which textbook properties of consensus a run has shown, such as agreement and validity.
 
-The summary is saved as `checks/promises.json` for people to read. It does not decide the run's outcome, because other
-checks are stricter.
+The summary is saved as `checks/promises.json` for people to read. Other checks are stricter, so only one of these
+properties can fail a run: a node in a minority partition must not accept updates.
 
-There is one exception. If a node of the built-in store acknowledges an update while it is cut off from the majority,
-that is a violation, even if the history is linearizable. For other stores this is only reported, because it may be by
+The built-in store breaks that rule if a node both receives and acknowledges an update while in a minority. This is a
+violation even if the history is linearizable. Other stores only get a note, because they may accept such updates by
 design, for example with a fixed primary.
 """
 
@@ -239,8 +239,8 @@ def _evaluate_validity(objects: OperationsByObject) -> ConsensusProperty:
 def _evaluate_termination(log: RunLog, operations: Sequence[PairedOperation]) -> ConsensusProperty:
     """Checks that every node responds after the last fault. A redirect of a final read counts as a response."""
     name, description = "termination", "once the faults are over, every node responds"
-    # A deterministic (simulated) run stops as soon as an invariant is violated. The nodes then get no chance to
-    # respond, so termination cannot be judged.
+    # A simulated run stops as soon as an invariant is violated. So it is unknown whether the nodes would have responded
+    # after the last fault.
     if log.capabilities.is_deterministic and log.findings_of_checks(Check.INVARIANT):
         return ConsensusProperty(name, description, holds=None, evidence="the run ended when a node broke a rule")
     healed_ns = max((step.at for step in log.fault_steps if step.phase == FaultPhase.HEALED), default=0)
@@ -331,10 +331,10 @@ def _find_minority_periods(log: RunLog) -> Iterator[tuple[int, int, frozenset[st
 
 
 def _earliest_heal_start_ns(fault: Fault, healed_ns: int) -> int:
-    """Returns the earliest time at which the healing of a fault may have begun.
+    """Returns the time until which a fault was certainly in full effect, because its healing had not begun.
 
-    `healed_ns` is when the healing had finished, and healing is assumed to take at most one second. If the fault's
-    planned end is more than a second before `healed_ns`, the planned end is returned.
+    Healing finished at `healed_ns`, and is assumed to have taken at most one second. To be safe, the result is also
+    never later than the fault's planned end.
     """
     if isinstance(fault.until, int):
         return min(healed_ns - SECOND, fault.until)

@@ -50,8 +50,8 @@ def _check_recovered_term_and_vote(cluster: ReplayedCluster, node: ReplayedNode,
 def _check_recovered_log(cluster: ReplayedCluster, node: ReplayedNode, event: EventLine) -> None:
     durable = node.durable_prefixes[-1]
     if event.last == event.snapshot > node.snapshot_index:
-        # The node has restarted with a newer snapshot than its events have shown. It must have received that snapshot
-        # from the leader, and died before logging the event. Such a snapshot replaces the node's Raft log, so do not
+        # The node has restarted from a snapshot that its event log never mentioned. So it must have stored a snapshot
+        # from the leader, and died before logging that event. Such a snapshot replaces the node's Raft log, so do not
         # expect the old entries to survive.
         node.durable_prefixes = []
     elif event.last < durable.index:
@@ -63,7 +63,7 @@ def _check_recovered_log(cluster: ReplayedCluster, node: ReplayedNode, event: Ev
 
 
 def _forget_replaced_node(cluster: ReplayedCluster, node: ReplayedNode, _event: EventLine) -> None:
-    """Resets the state of a node that has left the cluster and got an empty disk. It rejoins as a new member."""
+    """Forgets a node's state after the node was removed from the cluster and wiped. It rejoins as a new member."""
     cluster.nodes[node.id] = ReplayedNode(node.id)
 
 
@@ -134,8 +134,9 @@ def _check_leader_completeness(cluster: ReplayedCluster, leader: ReplayedNode, e
             f" in earlier terms {committed_index} was committed",
         )
         return
-    # A digest is a hash of the whole log up to some index. So one comparison is enough, at the highest index that some
-    # node has reported as committed.
+    # Check that the leader's log contains the committed entries. A digest is a hash of the whole log up to some index,
+    # so a match at one index implies a match at all lower ones. So compare only at the highest index for which both the
+    # leader's digest and the committed digest are known.
     for prefix in reversed(leader.log_prefixes):
         if prefix.index > committed_index:
             continue

@@ -2,7 +2,7 @@
 
 Clients rarely notice a wrongly committed entry, because its operation usually gets no response. The nodes' own events
 show more: each node logs its votes, appends, truncations and commits. Events include a hash (digest) of the Raft log,
-so that the logs of two nodes can be compared.
+and equal digests mean equal logs.
 
 The rules have the same names as the simulator's invariants. Section numbers refer to the Raft paper, or to Ongaro's
 thesis where that is stated.
@@ -14,10 +14,10 @@ up-to-date-vote         No node votes for a candidate whose log is less up to da
 leader-append-only      A leader never truncates its log (figure 3).
 leader-completeness     A leader has all entries that were committed in earlier terms (figure 3).
 log-matching            Entries with the same index and term are preceded by the same log (figure 3).
-state-machine-safety    All nodes commit the same log up to an index, and never truncate it (figure 3).
+state-machine-safety    All nodes commit the same entries, and never remove a committed entry (figure 3).
 configuration-in-force  A node uses the last configuration in its log, committed or not (thesis 4.1).
 commit-on-quorum        A leader commits only entries of its own term (5.4.2) that a majority has. A joint
-                        configuration needs a majority of both halves (thesis 4.3).
+                        configuration needs a majority of the old voters and of the new voters (thesis 4.3).
 joint-consensus         A leader changes the voters through a joint configuration, one change at a time (thesis 4.3).
 snapshot-durable        A node compacts only entries that a snapshot on its disk covers (section 7).
 promise-kept            A durable term, vote and log are still there after a restart (figure 2, persistent state).
@@ -25,8 +25,10 @@ monotonic               Term and commit index never fall while a process runs.
 form                    Logs have no gaps, terms never fall along a log, and no node commits beyond its log.
 
 A node logs each event before it sends a message or writes to disk because of that event. So even after a kill, its log
-has every event that a peer could know about. All timestamps come from one machine's clock, so causes precede their
-effects. Only the quorum checks rely on that order.
+has every event that a peer could know about.
+
+All timestamps come from one machine's clock, so a cause always has an earlier timestamp than its effect. Only the
+quorum checks depend on the order of events from different nodes.
 
 If an older build does not log some kind of event, the checks that need it are skipped. Leadership transfers and leases
 have no rules here: their bugs show up in the votes and in the clients' history, respectively.
@@ -63,8 +65,8 @@ class RaftCheck(msgspec.Struct):
         nodes_with_gaps: The nodes whose event logs may be incomplete.
         committed: The index and digest of the last entry that any node has reported as committed.
         disks: The number of disks that were compared after the run and agree.
-        violation_events: The event behind each finding that a single event has shown.
-        first_election: The first election, which aligns the nodes' clock with the clock of the run.
+        violation_events: The time and node of each violation that can be traced to one event.
+        first_election: The first election. Its time is used to convert the nodes' timestamps to times in the run.
     """
 
     verdict: str = VALID

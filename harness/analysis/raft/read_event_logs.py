@@ -17,8 +17,9 @@ from pathlib import Path
 import msgspec
 
 UNKNOWN = -1
-# These events reveal whether a node's event log has gaps. A node logs "events-late" when the pipe for its events is
-# almost full, and "events-whole" when it has caught up. It logs "ready" after each start.
+# These events show whether a node may have lost other events. After "events-late", the node buffers its events in
+# memory, because their pipe is almost full. After "events-whole", the buffer is empty again. "ready" marks a start of
+# the node, so anything that was still buffered is lost.
 BUFFERING_EVENT_KINDS = frozenset({"events-late", "events-whole", "ready"})
 
 EventSource = Path | bytes
