@@ -60,9 +60,8 @@ class NodeOutput:
         self._earlier_spans: list[OutputSpan] = []
         # The following attributes describe the node's current process.
         self._start_offsets = {STDERR: 0, STDOUT: 0}
-        # Maps a fault's id to the sizes that the output files had when the fault began. Only faults that make even a
-        # correct node log errors, such as a disk error, are listed. Output after the earliest one is not scanned for
-        # bugs.
+        # Some faults, such as disk errors, make even a correct node log errors. This dict maps each such fault to the
+        # sizes of the output files when the fault began. Output after the first such fault is not scanned for bugs.
         self._excused_offsets_by_fault: dict[str, dict[str, int]] = {}
         self._has_served = False
 

@@ -18,11 +18,11 @@ class LogPattern:
     # A fixed string from the first line of the error. Logs are searched for this string first, because that is faster
     # than running the regex.
     marker: bytes
-    # `report` matches the error's whole text, such as a panic with its stack trace, from the start of its first line.
-    # If the regex has a group named `error`, that group is the error message. Otherwise, the first line is.
+    # This regex matches an error's whole text, such as a panic with its stack trace, from the start of its first line.
+    # The error message is the regex group `error`, or the first line if there is no such group.
     report: re.Pattern[str]
-    # The regex `frame` finds the function or file name in the error's stack trace. The search starts at the error's
-    # first line. If the regex `report` has a group named `stack`, the search starts at that group instead.
+    # This regex finds the name of the failing function or file in an error's stack trace. The search starts at the
+    # error's first line. The regex in the field `report` can mark a later start with a group named `stack`.
     frame: re.Pattern[str] | None
     # `may_be_deliberate` is true if this kind of crash is not always a bug. For example, a program may abort on purpose
     # because it cannot start, or because it expects a supervisor to restart it.
@@ -71,7 +71,7 @@ PYTHON_TRACEBACK = rf"(?:{PYTHON_STACK}\S.*{PYTHON_CHAIN})*?(?P<stack>{PYTHON_ST
 # `PYTHON_FRAME` matches the innermost frame of a Python traceback, which is the last one.
 PYTHON_FRAME = r"(?m)^  File .*, in (\S+)\n(?:    .*\n)*(?! )"
 
-# If several patterns match the same report, the first one counts.
+# If several patterns match the same error in a log, the first pattern in this list is used.
 DEFAULT_PATTERNS = (
     # The following patterns match the crash reports of Go programs.
     _bug_pattern("panic: runtime error: ", rf"panic: runtime error: {GO_STACK}", GO_FRAME),

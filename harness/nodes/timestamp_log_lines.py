@@ -22,7 +22,8 @@ from splitbrain.harness.util.units import SECOND
 
 # Each node's folder has this file of log sizes. Its lines are [log path, cluster time in ns, size in bytes].
 LOG_TIMES_FILE = "log-times.jsonl"
-# The harness emits this event when it starts recording log sizes. The event's field `clock` holds the start time.
+# Log lines get their timestamps from watching the log files grow. The harness emits an event with this name when it
+# starts watching. The event's field `clock` holds the start time.
 LOG_TIMES_START_EVENT = "notes-begin"
 
 LOG_FILE_NAME = re.compile(r"\blogs?\b|\.(log|out|err)$", re.IGNORECASE)
@@ -111,9 +112,9 @@ def _find_logs_in_data_folder(data_folder: Path) -> Iterator[Path]:
 
 
 def _read_size_samples(node_folder: Path) -> dict[str, list[LogSizeSample]]:
-    """Returns, for each log file of a node, the sizes that were recorded during the run and their times.
+    """Reads how each log file of a node grew during the run, as a list of (time, size) pairs per file.
 
-    Corrupt lines in the file of recorded sizes are skipped.
+    Corrupt lines in `LOG_TIMES_FILE` are skipped.
     """
     samples_by_log: dict[str, list[LogSizeSample]] = {}
     with suppress(OSError):
@@ -121,7 +122,7 @@ def _read_size_samples(node_folder: Path) -> dict[str, list[LogSizeSample]]:
             with suppress(*JSON_DECODE_ERRORS):
                 log, time_ns, size_bytes = msgspec.json.decode(line, type=tuple[str, int, int])
                 samples = samples_by_log.setdefault(log, [])
-                # A log that shrinks was rotated or truncated, so the earlier samples describe content that is gone.
+                # A log that shrinks was rotated or truncated. Forget its earlier sizes, because that content is gone.
                 if samples and size_bytes < samples[-1].size_bytes:
                     samples.clear()
                 samples.append(LogSizeSample(time_ns, size_bytes))
@@ -143,15 +144,15 @@ class LogTimeIndex:
         self._samples_by_log = _read_size_samples(node_folder)
 
     def time_of_byte(self, log: str, offset: int) -> int | None:
-        """Returns when the harness first saw the byte at `offset` in the log, or None if it never did."""
+        """Returns when the harness first saw the byte at `offset` in the log, by the cluster's clock, or None."""
         return _first_time_at_size(self._samples_by_log.get(log, []), offset + 1)
 
 
 def read_timestamped_lines(node_folder: Path, since_ns: int, until_ns: int) -> Iterator[tuple[int, str, str]]:
     """Yields (time, log name, text) for each line that a node logged between `since_ns` and `until_ns`.
 
-    A line's time comes from watching its log file grow. Lines that were written after the harness stopped watching have
-    no time, and are skipped.
+    Times are on the cluster's clock, and come from watching the log files grow. Lines that were written after the
+    harness stopped watching have no time, and are skipped.
     """
     for log, samples in _read_size_samples(node_folder).items():
         for end_offset, text in _read_lines_with_offsets(node_folder / log):

@@ -28,7 +28,7 @@ TEMP_FOLDER_PREFIX = "splitbrain-node-"
 
 
 class RecordedProcess(msgspec.Struct, frozen=True):
-    """Identifies a process in a ledger. `name` describes the process in messages."""
+    """Identifies one of a run's processes, so that it can be killed later. `name` describes it in messages."""
 
     pid: int
     start_ticks: int = msgspec.field(name="began")
@@ -101,7 +101,7 @@ class ProcessLedger:
     """
 
     def __init__(self, run: str, *, uses_containers: bool = False) -> None:
-        """Creates the ledger file. Raises `ClusterError` if the file cannot be written."""
+        """Creates the file that lists the run's processes. Raises `ClusterError` if the file cannot be written."""
         self._path = get_pid_files_folder() / f"{run}.json"
         harness = RecordedProcess(os.getpid(), read_process_start_time(os.getpid()), "harness")
         self._record = LedgerRecord(run, pid_namespace_id(), harness, uses_containers=uses_containers)
@@ -116,7 +116,7 @@ class ProcessLedger:
             self._write_file()
 
     def delete_file(self) -> None:
-        """Deletes the ledger file. The caller must have removed everything that the run created."""
+        """Deletes the file that lists the run's processes. Call this only after the run is fully cleaned up."""
         self._path.unlink(missing_ok=True)
 
     def _write_file(self) -> None:

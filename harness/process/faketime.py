@@ -1,13 +1,13 @@
 """Skews the clocks of a running process, whatever its language: a clock can run at another rate, jump or stand still.
 
-Programs read the time through functions that the kernel maps into their memory; see vdso(7). This module patches those
-functions through /proc/PID/mem, so that they jump to the code of `clock.c`. That code reads the kernel's clock and
-applies a skew. Patching needs only the permission to trace the process.
+Programs read the time without a system call, through functions that the kernel maps into their memory; see vdso(7).
+This module patches those functions through /proc/PID/mem, and redirects them to the code of `clock.c`. That code reads
+the kernel's clock and applies a skew. Patching needs only the permission to trace the process.
 
 Limits:
 
-- The kernel's timers are not skewed. If a clock is one second ahead, a timer with an absolute deadline fires one second
-  late. So the monotonic clock must stay close to the true time.
+- The monotonic clock must stay close to the true time, because the kernel's timers are not skewed. If the clock is one
+  second ahead, a timer with an absolute deadline fires one second late.
 - A restarted program has the true time again.
 - CLOCK_BOOTTIME and CLOCK_MONOTONIC_RAW are never skewed. The built-in store uses CLOCK_BOOTTIME for its events.
 """
@@ -117,7 +117,7 @@ class PendingReading(NamedTuple):
 
 
 class ProcessClocks:
-    """Controls the clocks of one process. The caller must keep the process paused with SIGSTOP meanwhile."""
+    """Controls the clocks of one process. The process must stay paused (SIGSTOP) while this object is in use."""
 
     def __init__(self, pid: int) -> None:
         """Patches the vDSO of the process, unless it is patched already. Raises `HostError`."""
@@ -174,11 +174,11 @@ class ProcessClocks:
             self._write_memory(vdso_start + symbol_offsets[symbol], JMP_REL32_OPCODE + struct.pack("<i", distance))
 
     def _set_aside_readers_in_syscall(self) -> None:
-        """Lets the fake clock be changed even though some threads were paused inside clock_gettime(2).
+        """Finds the threads that were stopped in a clock_gettime(2) call, so that they do not block a clock change.
 
-        Normally, the clock is not changed while a thread is reading it. But in a process that polls the clock in a
-        loop, some thread is nearly always in this system call. This method remembers these calls, so that their results
-        can be corrected.
+        Normally, the clock is not changed while a thread is reading it. But if a process polls the clock in a loop,
+        some thread is nearly always in this system call. So the change is allowed, and `_write_skew` corrects the
+        call's result.
         """
         for task, address in list(self._program_counter_by_reader.items()):
             if address != self._code_address + AFTER_SYSCALL_OFFSET:
@@ -188,19 +188,23 @@ class ProcessClocks:
                 continue
             del self._program_counter_by_reader[task]
             reading = PendingReading(int(fields[1], 16), int(fields[2], 16))
-            # The thread has fetched the true time, but has not applied the skew yet. Applying a new skew to that old
-            # value could make time go backwards. So `_write_skew` will overwrite the value with the current time.
+            # The system call has returned a time to which no skew has been applied yet. That time is now out of date,
+            # and with a new skew it could make the clock seem to go backwards. So remember the call, and let
+            # `_write_skew` replace its result with the current time.
             if reading.clock_id in SKEWED_CLOCKS:
                 self._pending_readings.append(reading)
 
     def _require_no_clock_readers(self, allowed_address: int | None = None) -> None:
-        """Raises `ClockBusyError` if a thread is reading a clock right now, because a change would then be unsafe."""
+        """Raises `ClockBusyError` if a thread is in the middle of reading a clock.
+
+        Changing the skew at such a moment could give that thread a wrong time.
+        """
         if set(self._program_counter_by_reader.values()) - {allowed_address}:
             raise ClockBusyError(f"process {self._pid} is reading a clock")
 
     def _read_memory(self, address: int, size_bytes: int) -> bytes:
         content = os.pread(self._memory_fd, size_bytes, address)
-        # A process can be killed while it is stopped, and its memory then reads as empty.
+        # An empty read means that the process was killed while it was paused.
         if not content:
             raise ClockBusyError(f"process {self._pid} has ended")
         return content
@@ -245,11 +249,11 @@ class ProcessClocks:
         nanoseconds until the real time catches up. Call the method again after that time. A result of 0 means that the
         reset is complete.
         """
-        # Normally, the clock is not reset while a thread is reading it. But a clock that is behind makes timed waits
-        # return at once, so some thread may be reading it nearly all the time.
+        # Normally, the clock is not reset while a thread is reading it. That could block the reset for long: if the
+        # clock is behind, timed waits return at once, and threads read the clock nonstop.
         #
-        # So allow threads that have fetched the true time but not yet applied the skew. Do this only if the fake clock
-        # was never ahead, because otherwise those threads could see time go backwards.
+        # So ignore threads that have fetched the true time but have not applied the skew yet. This is safe only if the
+        # fake clock was never ahead. Otherwise, those threads could see time go backwards.
         allowed_address = None
         if self.read_skew(CLOCK_MONOTONIC).is_never_ahead:
             allowed_address = self._code_address + AFTER_SYSCALL_OFFSET

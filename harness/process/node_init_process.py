@@ -2,9 +2,9 @@
 
     python -I -S node_init_process.py PROGRAM ARGUMENTS...
 
-Many stores daemonize: their start script returns at once, and leaves the server running in the background. This process
-is a subreaper (PR_SET_CHILD_SUBREAPER), so such a server becomes its child. A node therefore consists of exactly this
-process and its descendants (`tree.py`). SIGTERM is forwarded to all descendants.
+Many stores daemonize: their start script returns at once, and the server leaves its process group and session. This
+process is a subreaper (PR_SET_CHILD_SUBREAPER), so such a server becomes its child. A node therefore consists of
+exactly this process and its descendants (`tree.py`). SIGTERM is forwarded to all descendants.
 
 Local nodes usually run this code in a forked child instead of a new interpreter (`run_in_forked_child.py`).
 """
@@ -113,7 +113,7 @@ def pid_in_current_namespace(pid_or_self: str) -> int:
 
 
 def forward_signal_to_descendants(signal_number: int, _frame: object) -> None:
-    """Passes a signal on to all descendants. Repeats of the signal are ignored, so that they get it only once."""
+    """Passes a signal on to all descendants. This happens only once: later signals of the same type are ignored."""
     signal.signal(signal_number, signal.SIG_IGN)
     for descendant in list_descendants():
         with Suppress(OSError):
@@ -142,8 +142,8 @@ def await_node_exit(program_pid: int) -> int:
     is_terminating = signal.getsignal(signal.SIGTERM) == signal.SIG_IGN
     if not wait_status or is_terminating:
         with Suppress(ChildProcessError):
-            # The new process name shows the harness that the main program has ended. If none of the remaining processes
-            # accepts connections, the harness sends SIGHUP to end this wait.
+            # Rename this process, to show the harness that the node's main program has ended. Then wait for the node's
+            # other processes. If none of them accepts connections, the harness interrupts the wait with SIGHUP.
             signal.signal(signal.SIGHUP, stop_waiting_for_children)
             _libc.prctl(PR_SET_NAME, PROGRAM_ENDED_NAME.encode())
             while True:
@@ -176,7 +176,7 @@ def exit_with_node_status(exit_status: int) -> None:
         os._exit(exit_status)
     signal_number = -exit_status
     _libc.prctl(PR_SET_DUMPABLE, 0)
-    # `signal.signal` raises an error for SIGKILL. That is harmless, because SIGKILL cannot have a handler.
+    # Restore the signal's default action. For SIGKILL this call fails, but SIGKILL always has its default action.
     with Suppress(OSError):
         signal.signal(signal_number, signal.SIG_DFL)
     os.kill(os.getpid(), signal_number)

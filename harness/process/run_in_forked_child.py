@@ -92,9 +92,9 @@ def start_forked_child(main: MainFunction, stdio_fds: Sequence[int], prepare: Ca
     read_fd, write_fd = os.pipe()
     with open(read_fd, "rb", buffering=0) as error_reader:
         with open(write_fd, "wb", buffering=0) as error_writer:
-            # Only the forking thread survives in the child, so Python garbage collects the other threads' socket
-            # objects there. Each one closes its file descriptor number, which the child may be using for another file
-            # by then. That is why only the main thread may fork.
+            # Forking from any thread but the main one is unsafe. The main thread would not exist in the child, so
+            # Python would free its sockets there. Freeing a socket closes a file descriptor number that the child may
+            # have reused for another file.
             pid = os.fork()
             if not pid:
                 try:

@@ -83,7 +83,8 @@ SYNC_SYSCALLS: dict[str, FlagCondition | None] = {
 FILE_CHANGE_SYSCALLS: dict[str, FlagCondition | None] = {
     **dict.fromkeys(("creat", "mkdir", "mkdirat", "link", "linkat", "rename", "renameat", "renameat2")),
     **dict.fromkeys(("unlink", "unlinkat", "rmdir", "truncate", "ftruncate", "fallocate")),
-    # O_DSYNC is repeated here because these two entries replace those of `SYNC_SYSCALLS` when both dicts are merged.
+    # These two entries must also match O_DSYNC. Callers merge this dict into `SYNC_SYSCALLS`, which overwrites the
+    # entries that catch O_DSYNC there.
     "open": FlagCondition(1, os.O_CREAT | os.O_TRUNC | O_DSYNC),
     "openat": FlagCondition(2, os.O_CREAT | os.O_TRUNC | O_DSYNC),
 }
@@ -207,9 +208,10 @@ class SeccompListener:
 
     @contextlib.contextmanager
     def open_caller_memory(self, call: SystemCall, flags: int = os.O_RDONLY) -> Iterator[int]:
-        """Yields a file descriptor for the memory of the calling process.
+        """Yields a file descriptor for the memory of the process whose system call was intercepted.
 
-        Raises `ProcessLookupError` if the call is no longer pending, and another `OSError` if access is denied.
+        Raises `ProcessLookupError` if that system call is no longer waiting for a response, and another `OSError` if
+        access is denied.
         """
         memory_fd = os.open(f"/proc/{call.thread_id}/mem", flags)
         try:

@@ -77,7 +77,10 @@ def is_tree_stopped(root_pid: int) -> bool:
 
 
 def have_all_exited(pids: Iterable[int]) -> bool:
-    """Returns whether all given processes have exited. A killed process may take a while to free its memory."""
+    """Returns whether all given processes have exited.
+
+    This can still be False shortly after SIGKILL, because a killed process needs time to free its memory.
+    """
     return _are_all_threads_in_states(pids, EXITED_STATES)
 
 

@@ -59,7 +59,7 @@ class ContextFact(msgspec.Struct, frozen=True):
 
 
 def find_first_nonlinearizable_index(run: RunFiles) -> int | None:
-    """Returns the history index of the invocation of the first operation that no valid order can explain."""
+    """Returns the history index at which the first non-linearizable operation was invoked, or None."""
     first_impossible = (run.invalid_verdict or {}).get("first_impossible") or {}
     return first_impossible.get("invoke_index")
 

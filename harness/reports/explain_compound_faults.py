@@ -12,7 +12,7 @@ MAX_LISTED_STEPS = 8
 
 
 def explain_compound_fault(run: RunFiles, at_ns: int) -> list[str]:
-    """If the last fault before `at_ns` was a scripted sequence of steps, describes them. Otherwise returns []."""
+    """Describes the last fault before `at_ns` if it is a `compound` fault (a script of steps). Otherwise returns []."""
     started_faults = [fault for fault in run.faults if fault.took_effect and fault.start_ns <= at_ns]
     fault = max(started_faults, key=lambda fault: fault.start_ns, default=None)
     if fault is None or fault.family != COMPOUND.name or fault.kind not in COMPOUND_FAULTS:

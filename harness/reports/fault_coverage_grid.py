@@ -23,7 +23,10 @@ from splitbrain.harness.search.search_history import SearchTotals
 
 
 class TileState(StrEnum):
-    """Whether a fault has been tried, and whether the store survived it. Pages sort faults in this order."""
+    """Whether a fault has been tried, and whether the store survived it.
+
+    Reports sort faults by this state: first failed, then survived, then untried.
+    """
 
     FAILED = "failed"  # This fault was the last one to be injected before a violation.
     SURVIVED = "survived"
@@ -60,7 +63,7 @@ class TileRow(msgspec.Struct, frozen=True):
 
     name: str
     tiles: list[Tile]
-    role: str = ""  # If the row lists file system calls, this names the kind of node that makes them.
+    role: str = ""  # For a list of file system calls, this is the kind of node that makes the calls, such as "db".
 
     @property
     def tried_count(self) -> int:
@@ -72,10 +75,10 @@ class TileRow(msgspec.Struct, frozen=True):
 
     @property
     def kinds_by_aim(self) -> dict[str, dict[str, Tile]]:
-        """Groups a fault type's variants by the middle part of their names, and labels each with the last part.
+        """Groups the faults in this row by the node or group of nodes that they target.
 
-        The middle part names a node or a group of nodes. For example, `kill:cache:one` goes into the group "cache" with
-        the label "one". `kill:leader` has no middle part, so it goes into the group "".
+        For example, `kill:cache:one` is stored as `result["cache"]["one"]`. `kill:leader` names no particular node or
+        group, so it is stored as `result[""]["leader"]`.
         """
         groups: dict[str, dict[str, Tile]] = {}
         for tile in self.tiles:

@@ -95,10 +95,9 @@ def _describe_tries(tiles: Sequence[Tile]) -> str:
 
 
 def _list_untried_names(coverage: CoverageMap) -> list[str]:
-    """Lists the faults that no run has injected yet.
+    """Returns phrases for the faults that no run has injected yet, such as "12 crash points" or "3 kinds of kill".
 
-    The order is: the number of file system calls at which no crash was tried, the fault types that were never tried,
-    and the untried variants of the remaining types.
+    Crashes at file system calls come first, then fault types that were never tried, then partly tried types.
     """
     untried_points = len(coverage.points) - count_tried_faults(coverage.points)
     names = []

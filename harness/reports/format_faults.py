@@ -19,7 +19,7 @@ def fault_type_colour(family: str) -> str:
 
 
 def format_fault_targets(fault: RecordedFault) -> str:
-    """Returns the nodes that a fault targeted, or the links that it affected, such as `n3 | n1 n2`."""
+    """Describes which nodes or links a fault affected. For example, `n3 | n1 n2` means that n3 was cut off."""
     links = set(fault.affected_links)
     if not links:
         return ", ".join(fault.nodes)

@@ -23,7 +23,7 @@ from splitbrain.harness.reports.sentence_splitting import (
 )
 from splitbrain.workloads.watch import WATCH_GUARANTEES
 
-# A longer line of a verdict is split, so that it fits into 120 columns together with a label such as "violation".
+# Verdict lines are split at this length, so that they fit into 120 columns after a label such as "violation".
 MAX_VERDICT_LINE_LENGTH = 108
 CLAUSE_GAP = r"[:;] "
 

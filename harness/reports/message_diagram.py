@@ -34,8 +34,8 @@ MAX_DIAGRAM_MESSAGES = 100
 MAX_DIAGRAM_LANES = 9
 # The diagram of one operation continues for this long after the response, to show replication that happens afterwards.
 REPLICATION_WINDOW_NS = 500 * MILLISECOND
-# The diagram links a message to a write if the message contains the written value. A value is not used for this if more
-# than this many operations wrote it, because it would match unrelated messages.
+# The diagram finds the messages that belong to a write by searching them for the written value. A common value would
+# match unrelated messages. So a value is searched for only if at most this many operations wrote it.
 MAX_USES_OF_DISTINCTIVE_VALUE = 10
 # These fields of a message body belong to the protocol, and never contain a value that a client wrote.
 PROTOCOL_FIELDS = frozenset({"type", "msg_id", "in_reply_to", "key"})
@@ -244,7 +244,7 @@ def _measure_propagation_delays_ns(operations: Iterable[RecordedOperation]) -> l
         observed = set(result) if isinstance(result, list) else set()
         for element in acknowledged_ns.keys() - observed:
             delays_ns.append(max(0, read.start_ns - acknowledged_ns.pop(element)))
-    # The elements that are still in `acknowledged_ns` were seen by every read, so their delay is zero.
+    # Add a delay of zero for each set element that no read has missed.
     return delays_ns + [0] * len(acknowledged_ns)
 
 

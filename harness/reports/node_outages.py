@@ -44,9 +44,10 @@ def _list_fault_intervals(run: RunFiles, families: Collection[str]) -> list[Node
 
 
 def _list_scripted_intervals(run: RunFiles, start_action: str, end_action: str) -> list[NodeInterval]:
-    """Returns the intervals between two actions of a multi-step fault, such as killing a node and restarting it.
+    """Returns the periods in which a scripted fault affected a node, such as from its kill until its restart.
 
-    Each interval is for one node, and lasts from `start_action` to `end_action`.
+    `start_action` and `end_action` name the script's steps that start and end a period. faults.jsonl records these
+    steps with the phase `step`.
     """
     faults = (*run.faults, *run.unreached_faults)
     steps = [record for fault in faults for record in fault.phases if record.phase == FaultPhase.STEP]

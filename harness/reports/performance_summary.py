@@ -25,8 +25,8 @@ PHASE_LABELS = {
     "during": "during the faults",
     "after": "after the faults",
 }
-# A report names the fault during which writes stopped succeeding. The fault usually starts just after the last
-# successful write. So a fault is still blamed if it starts within this many seconds after that write.
+# When writes stop succeeding, the report names the fault that was active then. That fault often starts just after the
+# last successful write. So faults that start up to this many seconds after that write count too.
 MAX_FAULT_DELAY_SECONDS = 0.5
 
 

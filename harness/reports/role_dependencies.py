@@ -1,10 +1,10 @@
 """Finds faults on other nodes that may explain a node's response, in a store with several kinds of node (roles).
 
-A backend is a role that accepts connections but serves no clients, such as a database or a cache. The rules are:
+A backend, such as a database or a cache, is a role that accepts connections only from other nodes. The rules are:
 
 - Every node depends on all backends.
-- A node also depends on the other nodes of its own role. The exception is a role without a leader that keeps its state
-  in a backend, such as a group of web servers.
+- A node also depends on the other nodes of its own role. Web servers and similar roles are an exception, because they
+  have no leader and keep their state in a backend.
 - A node does not depend on other roles that serve clients, such as other shards.
 """
 
@@ -27,7 +27,7 @@ class BackendOutage(NamedTuple):
 
 
 def select_needed_peers(run: RunFiles, node: str, unreachable_peers: Collection[str]) -> list[str]:
-    """Returns the unreachable peers that should have kept `node` from responding to a client.
+    """Returns those of the `unreachable_peers` that `node` needed in order to respond correctly.
 
     A node needs a majority of each group of nodes that it depends on, such as its own shard or its database. If at
     least half of such a group is unreachable, the group's unreachable nodes are returned.

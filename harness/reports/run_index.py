@@ -256,7 +256,10 @@ def _read_index_row(metadata_path: Path, results: Path) -> RunIndexRow | None:
 
 
 def _read_build_name(metadata: dict[str, Any]) -> str:
-    """Returns the name of the build that a run tested. If the run ended early, this is the name in its settings."""
+    """Returns the name of the build that a run tested.
+
+    A run that ended early may not have recorded its build. The build named in its settings is returned then.
+    """
     build = metadata.get("build")
     tested_name = build.get("name") if isinstance(build, dict) else build
     planned_name = _convert_or_default(metadata.get("plan"), dict[str, Any], {}).get("build")

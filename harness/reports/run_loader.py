@@ -147,7 +147,10 @@ class RunFiles(msgspec.Struct):
 
     @property
     def has_raft_events(self) -> bool:
-        """Returns whether the nodes reported Raft events, such as becoming a candidate or a leader."""
+        """Returns whether the nodes reported Raft events, such as becoming a candidate or a leader.
+
+        Without such events, reports do not show Raft term numbers.
+        """
         return any(event.get("kind") == "role" for event in self.cluster_events)
 
     @property
@@ -161,8 +164,8 @@ class RunFiles(msgspec.Struct):
 
         If several histories are invalid, this is the verdict that the run's headline is about.
         """
-        # `self.checks` also has the verdict on Raft's invariants, which is not about a history. Only that verdict has
-        # the field "broken", which lists the broken invariants.
+        # Keep only the verdicts about client histories. This excludes the verdict on Raft's invariants, which is the
+        # only one with a field named "broken".
         verdicts = [check for check in self.checks if check.get("verdict") == "invalid" and "broken" not in check]
         for finding in sort_root_causes_first(self.findings):
             if finding.check == Check.HISTORY:
@@ -195,8 +198,8 @@ def read_run(folder: Path) -> RunFiles:
     """Loads the folder of a run.
 
     Raises:
-        FileNotFoundError: The folder has no run.json.
-        msgspec.DecodeError: run.json is corrupt. Splitbrain writes that file atomically, so another program changed it.
+        FileNotFoundError: The folder has no run.json. msgspec.DecodeError: run.json is corrupt. Splitbrain writes that
+            file atomically, so another program changed it.
     """
     content = (folder / "run.json").read_bytes()
     # run.json is decoded twice. Decoding with the schema checks the types, but drops the fields that the schema lacks.

@@ -247,8 +247,8 @@ def _compress_vega_bundle() -> Markup:
 def _format_rerun_command(run: RunFiles) -> str:
     """Returns the command that repeats a run. This is normally the run's original command.
 
-    For a failed `--faults chaos` run on real nodes, a `splitbrain replay` command is returned instead. The original
-    command would now choose different faults, because it prefers faults that have not been tried yet.
+    For a failed `--faults chaos` run on real nodes, a `splitbrain replay` command is returned instead, which injects
+    the recorded faults. The original command would now choose other faults, because it prefers untried ones.
     """
     if run.coverage is not None and get_recorded_run_outcome(run) == Outcome.VIOLATION:
         return shlex.join([PROGRAM, "replay", path_to_text(os.path.relpath(run.folder))])

@@ -4,7 +4,7 @@ All times in these records are whole microseconds from the start of the run. For
 the operations near the violation and those on the affected key. A histogram summarizes the rest.
 
 page/timeline_drawing.js draws the data on a canvas. No library is used, because chart libraries cannot draw tens of
-thousands of intervals, and trace viewers cannot show an operation that never ends.
+thousands of intervals in lanes, and trace viewers cannot show that an indeterminate operation never ends.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class OperationColumns(msgspec.Struct):
     """The timeline's operations, stored as one list per field because that keeps the HTML page small."""
 
     start: list[int] = []
-    # The duration is -1 if the operation never completed.
+    # The duration is -1 if no completion was recorded for the operation.
     duration: list[int] = []
     index: list[int] = []
     process: list[int | str] = []
@@ -108,7 +108,7 @@ class TimelineData(msgspec.Struct, rename="camel"):
 
     end: int
     has_all_ops: bool
-    # A long run's timeline omits some operations, but none that start within this time range.
+    # The timeline includes every operation that starts in this time range. Outside it, a long run may omit some.
     complete_window: tuple[int, int]
     initial_view: tuple[int, int]
     broken_invariant: TimelineInvariantMarker | None
@@ -201,8 +201,8 @@ def select_operations_near(
     def distance_from_focus_ns(operation: RecordedOperation) -> int:
         return abs(operation.start_ns - focus_ns)
 
-    # Operations on the violated key have priority. But if they alone would fill the limit, keep half of it for
-    # operations on any key. The page then still shows what the other clients were doing.
+    # Prefer operations on the key that has the violation. If there are `limit` or more of them, reserve half of the
+    # places for operations on any key. The page then still shows what the other clients were doing.
     nearest_count = max(0, limit - len(on_violated_key)) or limit // 2
     nearest = sorted(operations, key=distance_from_focus_ns)[:nearest_count]
     nearest_on_key = sorted(on_violated_key, key=distance_from_focus_ns)[: limit - len(nearest)]

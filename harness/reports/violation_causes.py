@@ -47,7 +47,7 @@ from splitbrain.harness.util.units import MILLISECOND, SECOND
 MAX_CAUSES = 3
 MAX_EXPLAINED_CYCLE_LENGTH = 3
 MAX_VALUE_LENGTH = 40
-# A log line that is further away from an operation than this is probably unrelated to the operation.
+# A log line is probably unrelated to an operation if more than this much time lies between them.
 MAX_LOG_LINE_DISTANCE_NS = 2 * SECOND
 NODE_DOWN_PHRASES = {"kill": "was killed", "stop": "was stopped with SIGTERM", "power": "lost power"}
 RESTART_PHRASES = {"kill": "after it had been killed", "stop": "after SIGTERM", "power": "after a power cut"}
@@ -147,8 +147,8 @@ def _may_have_observed(observer: RecordedOperation, update: RecordedOperation) -
     else:
         observed = None
     if update.invocation.f == "add" and type(observed) is int:
-        # A read of a counter returns only the sum, which does not show whether it includes this increment. So assume
-        # that it may.
+        # A counter read returns only a sum, so there is no way to tell which increments it saw. Assume that the read
+        # may have seen this increment.
         return True
     if isinstance(observed, list):
         return written in observed
@@ -377,7 +377,7 @@ def _explain_events_after_acknowledgement(
 ) -> Iterator[str]:
     """Yields sentences about what happened to a node, such as a crash, after it acknowledged an update that was lost.
 
-    Only events before the loss was observed are included.
+    Events are left out if they happened after a client noticed the loss.
     """
     node, acknowledged_ns = update.node, update.last_event_ns
     catch_up_ns = CATCH_UP_AFTER_RESTART_NS * _read_time_scale(run)
@@ -405,7 +405,10 @@ def _explain_events_after_acknowledgement(
 def _explain_backend_outage(
     run: RunFiles, missing_updates: list[RecordedOperation], impossible: RecordedOperation
 ) -> Iterator[_CauseOfOperation]:
-    """Yields an explanation if a backend, such as a database, went down after a write that a later read missed."""
+    """Yields a possible cause of a lost write: a backend, such as a database, went down after the write.
+
+    The outage must lie between the write's acknowledgement and the response that missed the write.
+    """
     for update in reversed(_filter_acknowledged_before(missing_updates, impossible)):
         if outage := find_backend_outage(run, update.last_event_ns, impossible.last_event_ns):
             crash = NODE_DOWN_PHRASES.get(outage.fault.family, f"went down ({outage.fault.description})")
@@ -456,7 +459,7 @@ def _may_explain_operation(line: LogLine, operation: RecordedOperation) -> bool:
         return False
     if line.weight == WRITTEN_VALUE_WEIGHT:
         return True
-    # Time 0 is the start of the run. Earlier lines are the node's startup messages, which are never relevant.
+    # Ignore log lines from before the start of the run (time 0), because they are only startup messages.
     earliest_ns = max(0, operation.start_ns - MAX_LOG_LINE_DISTANCE_NS)
     # A read's result is fixed once it has responded, so later log lines cannot explain it. An update can still be lost
     # after its response, so for an update, the lines shortly afterwards are relevant too.

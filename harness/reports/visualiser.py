@@ -25,7 +25,7 @@ def write_visualiser(folder: Path) -> Path:
 def render_visualiser(
     walkthrough: Walkthrough, heading: str, run_name: str, outcome: str, headline: str = "", *, autoplay: bool = False
 ) -> str:
-    """Returns the HTML of the visualiser. With `autoplay`, the page plays all chapters in turn when it opens."""
+    """Returns the HTML page with a run's step-by-step animation. With `autoplay`, it plays through when opened."""
     nodes = (node for chapter in walkthrough.chapters for step in chapter.steps for node in step.nodes)
     chapter_data = {"chapters": walkthrough.chapters, "violationStep": walkthrough.violation_step, "autoplay": autoplay}
     return render_html_page(

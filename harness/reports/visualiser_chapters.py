@@ -41,8 +41,8 @@ class Chapter(msgspec.Struct):
 class Walkthrough(msgspec.Struct):
     """The data for the step-by-step animation of one run.
 
-    If the run has a violation, the animation's first chapter is about it. `violation_step` is the step of that chapter
-    at which the violation happens, counted from 1.
+    The animation has one chapter per topic, such as an election. If the run has a violation, the first chapter shows
+    it. `violation_step` is the step of that chapter at which the violation happens, counted from 1.
     """
 
     chapters: list[Chapter]

@@ -202,7 +202,8 @@ def _iter_impossibility_proof_events(run: RunFiles, violating: RecordedOperation
         for number, (_, reason) in enumerate(cycle, start=1)
     ]
     sentences.append("This response is impossible: no order of the operations explains it.")
-    # The animation sorts events by time. Spacing the sentences one nanosecond apart keeps them in this order.
+    # Each sentence of the explanation becomes one event of the animation. Events are sorted by time, so place them one
+    # nanosecond apart to keep their order.
     for offset_ns, sentence in enumerate(sentences, start=1):
         yield make_animation_event_from_text(violating.last_event_ns + offset_ns, violating.node, "broken", sentence)
 
@@ -313,7 +314,10 @@ def _build_request_and_response_events(operation: RecordedOperation, client: str
 
 
 def _query_all_updates(run: RunFiles, labels: EntryLabels) -> ChapterQuery | None:
-    """Selects every update of a very short run, and the steps in which the leader appends and commits them."""
+    """Selects the events for an animation that shows all updates of a run. Only very short runs get one.
+
+    The events are the clients' requests and responses, and the leader's appends and commits.
+    """
     updates = [operation for operation in run.operations if operation.invocation.f in UPDATES and operation.node]
     if not 1 < len(updates) <= MAX_UPDATES_IN_OVERVIEW:
         return None

@@ -83,7 +83,7 @@ class VisualiserStep(msgspec.Struct, frozen=True, rename="camel"):
     arrows: tuple[MessageArrow, ...]
     nodes: tuple[NodeView, ...]
     blocked_links: tuple[tuple[str, str], ...]
-    # The vote count during an election, or the file name if the step shows a line from a log file.
+    # A caption for this frame of the animation: the vote count in an election, or the file name for a log line.
     caption: str = ""
     # The Raft log index that the step is about, or 0 if there is none.
     focus_index: int = 0
@@ -231,8 +231,8 @@ class ClusterStateTracker:
 
     def _apply_log_append(self, node: DisplayedNode, fields: EventFields) -> Narration:
         first, last, last_term = fields["first"], fields["last"], fields["term"]
-        # The event gives only the term of the last appended entry. The terms of the other entries are inferred from
-        # `_entry_labels`, which lists the terms that occurred at each log index.
+        # A node reports only the term of the last entry that it appended. For each entry, guess the highest term that
+        # occurred at that log index during the run, but none above the reported term.
         for index in range(first, last + 1):
             possible_terms = (term for term in self._entry_labels.get(index, ()) if term <= last_term)
             node.term_by_index[index] = max(possible_terms, default=last_term)

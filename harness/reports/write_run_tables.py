@@ -5,7 +5,7 @@
 | `history.parquet` | one event of history.jsonl |
 | `tables/operations.parquet` | one operation, with its times in nanoseconds |
 | `tables/latency.csv` | the latency quantiles (ms) of one type of successful operation in one phase |
-| `tables/availability.csv` | the ok, fail and info counts of one type of operation in one second |
+| `tables/availability.csv` | the ok, fail and info counts and the ok share of one operation type in one second |
 | `tables/unavailability.csv` | a write outage: the longest one, or one after a leader was killed |
 | `tables/summary.csv` | one figure of the run, with its unit |
 

@@ -162,7 +162,7 @@ def _plan_first_start_crash(adapter: PreparedAdapter, log: RunLog, search_histor
     """Decides whether a node is crashed during its very first start."""
     if log.plan.cluster not in CLUSTER_OPENERS:
         return FirstStart()
-    # Do not plan a crash during a node's first start in these cases:
+    # Do not generate a new crash during a node's first start in these cases:
     # - The adapter has different commands for the first start and for restarts. After such a crash, it would be unclear
     #   which command to use.
     # - The store has several kinds of node (roles), because those nodes wait for each other during their first start.
@@ -218,8 +218,7 @@ def _drop_unsupported_chaos_faults(
 ) -> None:
     """Removes the faults that do not work on this machine from a randomly generated schedule.
 
-    If the schedule was planned from the results of earlier runs (`search_history`), it is planned again without those
-    fault types.
+    If `search_history` is given, a whole new schedule is planned instead, without the unsupported fault types.
     """
     # If the schedule has to be planned again below, the new one may contain any allowed fault type. In that case, check
     # that all of these types work here, and not only the types in the current schedule.

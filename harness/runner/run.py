@@ -64,13 +64,13 @@ def run_plan(
     `command` is recorded as the command that repeats the run. By default it is derived from the plan.
 
     If `use_search_memory` is true, `--faults chaos` on real nodes prefers the faults that earlier runs have tried
-    least. If it is false, the faults depend only on the seed.
+    least, and records its own faults for later runs. If it is false, the faults depend only on the seed.
 
     Raises:
         UsageError: The plan is invalid, or its build does not exist.
         ResultsWriteError: The results cannot be written.
         ClusterError: This machine cannot run this kind of cluster. If the cluster fails once the run has begun, the run
-        gets the outcome `infrastructure` instead.
+            gets the outcome `infrastructure` instead.
     """
     plan = validate_plan(plan)
     if needs_subprocess_for_git_revision(plan):
@@ -122,15 +122,15 @@ def run_scenario(
     load_history_into_run_log(folder, log)
     analysis = analyze_run(log, progress.print_message)
     if analysis.findings_of_checks(Check.INTERRUPTED):
-        # The user pressed Ctrl-C during the analysis, so this run's faults may have caused a violation that went
-        # unnoticed. Marking the run as interrupted makes later runs try those faults again.
+        # The user pressed Ctrl-C during the analysis, so a violation may have gone unnoticed. Mark the run as
+        # interrupted. Otherwise, later runs would count its faults as tested, and choose them less often.
         log.interrupted = True
 
     coverage = None
     if search_history is not None and log.fault_steps:
         search_history, coverage = _add_run_to_search(log, analysis, metadata, search_history, folder, progress)
-        # Take the list of tried crashes from the updated history of all runs. Unlike `crash_points`, that history does
-        # not count this run's crashes as tested if the run ended before its results could be checked.
+        # Report the crashes that the record of all runs counts as tested. This run's crashes are among them only if the
+        # run got as far as its final checks.
         crash_points = search_history.crash_points
     log.crash_points = summarize_crash_points(crash_points, log.crash_visits)
     if report == "unless-pass":

@@ -42,7 +42,7 @@ class RunResult(msgspec.Struct):
     explanation: str | None
     command: str
     extended_seconds: float = 0.0  # The run was extended by this many seconds beyond its planned length.
-    # If the run was extended, this lists the conditions for passing that were not yet met at its planned end.
+    # A run continues past its planned end if some conditions for passing are not met yet. This lists them.
     extended_for: list[str] = []
     strategy: str = ""  # `strategy` names the method by which `--faults chaos` generated the faults, or is empty.
     simulated_seconds: float | None = None  # This field and `trace_hash` are set only for simulated runs.
@@ -54,8 +54,8 @@ class RunResult(msgspec.Struct):
     promises: list[ConsensusProperty] = []
     findings: list[Finding] = []
     adapter_check_skipped: bool = False
-    # Warnings from the test of the adapter that precedes a run. Each one may be caused by either the adapter or the
-    # store.
+    # Before a run starts, the harness tests the adapter. These are that test's warnings. The test cannot tell whether
+    # the adapter or the store has caused them.
     adapter_warnings: list[str] = []
     client_errors: list[ClientError] = []  # Only the most frequent client errors are listed.
     # `crash_points` lists the store's file system calls, and how often a node was crashed at each of them.

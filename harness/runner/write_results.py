@@ -136,7 +136,7 @@ def _write_check_files(
 
 
 def _timeline_lines_for_violations(log: RunLog, analysis: RunAnalysis) -> Iterator[dict[str, Any]]:
-    """Yields a line for cluster.jsonl for each violation, so that the report's timeline can show it.
+    """Yields a line for cluster.jsonl for each violation with a known time, so that the timeline can show it.
 
     This covers violations that were found in the nodes' log files, by comparing replicas, or in Raft events.
     """

@@ -51,7 +51,8 @@ def excluded_fault_types(plan: Plan, unavailable_types: Collection[str] = ()) ->
     """
     excluded = {fault_type for fault_type in SCHEDULABLE_TYPES if not fault_fits_cluster(fault_type, plan.nodes)}
     if len(plan.roles) > 1:
-        # Allow partitions even in a cluster of two nodes, because one kind of node (role) can be cut off from another.
+        # Partitions are normally ruled out in a cluster of two nodes. But this store has several kinds of node (roles),
+        # so one kind can still be cut off from another.
         excluded.discard(PARTITION.name)
     excluded.update(unavailable_types, (name[1:] for name in plan.faults if name.startswith("-")))
     if not plan.other_build:
@@ -89,10 +90,10 @@ def allowed_fault_kinds(plan: Plan, unavailable_types: Collection[str] = ()) -> 
 
 
 def list_kinds_added_to_chaos(plan: Plan, unavailable_types: Collection[str] = ()) -> list[list[str]]:
-    """Returns the extra faults that the user has requested in `--faults`, as one list of variants per name.
+    """Returns the faults in `--faults` that are user-defined, or that target a particular node or kind of node.
 
-    A name is included if it targets a particular node or role, as `kill:app` does, or if the user has defined that
-    fault.
+    Each such fault is expanded into a list of full names. For example, `kill:app` may give a list that includes
+    `kill:app:one`.
     """
     groups = []
     for name in plan.faults:
@@ -169,8 +170,8 @@ def equivalent_fault_names(kind: str, node_count: int) -> list[str]:
 def fault_kind_name(fault: Fault) -> str:
     """Returns a fault's name such as `kill:leader`, or only its type such as `kill` if the variant is unknown."""
     if fault.parameters.get("phase") == NodePhase.FIRST_START:
-        # A crash during a node's first start happens outside the normal fault schedule. Return only its type, so that
-        # it is not counted as a test of a scheduled variant such as `crash:kill`.
+        # Return just "crash" for a crash during a node's first start. Such a crash is not part of the fault schedule,
+        # so it must not count as a test of a scheduled fault such as `crash:kill`.
         return fault.family
     if variant := fault.parameters.get(VARIANT_PARAMETER):
         return f"{fault.family}:{variant}"

@@ -5,7 +5,8 @@ The schedule is a sequence of time slots, which the code calls episodes. Each sl
 - One multi-step fault, such as `crash` or `compound`, which never overlaps another fault.
 - A "mixture" of up to three simple faults that overlap, such as a partition, a kill and a clock skew.
 
-`TIME_SHARES` says how the testing time of all runs is divided among these.
+Each type of multi-step fault gets a fixed share of the testing time, and so do the mixtures (`TIME_SHARES`). The time
+is summed over all runs.
 
 The schedule depends only on the run's settings, its seed, and the record of what earlier runs have tried.
 """
@@ -42,17 +43,16 @@ from splitbrain.harness.util.units import SECOND
 
 MIXTURE = "mixture"
 TIME_SHARES = {"compound": 0.40, "crash": 0.35, MIXTURE: 0.20, "maintenance": 0.05}
-# After this many seconds of testing over all runs, most of the time goes to crashing nodes at file system calls that
-# have not been tried yet. There are about a hundred such calls. By contrast, there are only a dozen scripted scenarios
-# (`compound` faults), so those would just repeat.
+# There are only a dozen `compound` faults, so they soon repeat. But there are about a hundred file system calls at
+# which a node can be crashed. So after this many seconds of testing in total, untried crashes get most of the time.
 FAVOR_CRASH_POINTS_AFTER_SECONDS = 120.0
 SHARES_WITH_UNTRIED_POINTS = {"compound": 0.27, "crash": 0.60, MIXTURE: 0.10, "maintenance": 0.03}
 # The planner favors fault types that have had too little testing time, for example because earlier runs excluded them.
 # A type may use at most this fraction of a run to make up for that.
 MAX_CATCH_UP_SHARE = 0.3
 
-# Most faults expose a bug only if leadership or data moves while they are active. So each group of overlapping faults
-# includes one of these types if it can, to cause a leader change.
+# The following fault types can cause a leader change. Each group of overlapping faults includes one if possible,
+# because most faults expose a bug only if leadership or data moves while they are active.
 FAILOVER_FAULT_TYPES = ("partition", "kill", "power", "pause")
 # A run corrupts the data of at most one node, because a second damaged node could cost the cluster its majority.
 ONCE_PER_RUN_FAULT_TYPES = frozenset({"rot"})
@@ -60,8 +60,8 @@ FAULTS_PER_MIXTURE = 3
 # A fault type that has never had any effect is chosen this many times less often. For example, stalling the disk has no
 # effect on a store that never calls fsync.
 NO_EFFECT_WEIGHT = 10
-# Faults that the user has explicitly enabled start only after this fraction of the run has passed, so that the store
-# holds some data.
+# Faults that the user has explicitly enabled are scheduled once this fraction of the run has passed. By then, the store
+# holds some data for them to affect.
 OPT_IN_KINDS_AFTER_SHARE = 0.2
 
 # The first fault waits this long, so that the nodes have some data.
@@ -127,8 +127,8 @@ def _compute_weighted_time_used(
         weighted_seconds[episode_type] += (
             search_history.stats_of_fault_type(fault_type).seconds / overlap / shares[episode_type]
         )
-    # Keep a neglected group from taking over a whole run. Raise its score so that `max_lag_seconds` of testing are
-    # enough to reach the highest score.
+    # The planner always picks the faults with the lowest score, so faults with a very low score could fill a whole run.
+    # To prevent that, raise low scores until `max_lag_seconds` of testing are enough to catch up.
     highest = max(weighted_seconds.values(), default=0.0)
     return {
         episode_type: max(seconds, highest - max_lag_seconds / shares[episode_type])
@@ -179,9 +179,10 @@ class _EpisodePlanner:
         return faults
 
     def _plan_least_used_episode(self, start_ns: int) -> tuple[str, list[Fault]]:
-        """Plans the next faults, taking them from the group of faults that has had the least testing for its share.
+        """Plans the next faults, and takes them from the category that is most in need of testing.
 
-        `TIME_SHARES` lists the groups and their shares of the time. Returns the group's name and the planned faults.
+        `TIME_SHARES` lists the categories, such as `crash`, and the share of the time that each should get. Returns the
+        category's name and the planned faults.
         """
         episode_type = self._pick_lowest_scoring(self._weighted_time_used, self._weighted_time_used)
         if episode_type == MIXTURE:
@@ -213,8 +214,8 @@ class _EpisodePlanner:
 
     def _plan_least_tried_kind(self, fault_type: str, start_ns: int) -> Fault:
         weights = Counter(self._kinds_by_type[fault_type])
-        # A fault's score is its number of attempts divided by its weight, and the lowest score is chosen.
-        # Adding 0.5 makes the weights matter for untried faults too, which would otherwise all score 0.
+        # Choose the fault with the lowest score, which is (attempts + 0.5) / weight. Without the 0.5, all untried
+        # faults would score 0, whatever their weights.
         scores = {kind: (self._attempts_by_kind[kind] + 0.5) / weight for kind, weight in weights.items()}
         return self._plan_fault_of_kind(self._pick_lowest_scoring(weights, scores), start_ns)
 
@@ -250,9 +251,10 @@ class _EpisodePlanner:
         return stats.seconds / stats.attempts
 
     def _truncate_episode(self, episode: Sequence[Fault]) -> list[Fault]:
-        """Makes the given faults end by the deadline for faults, and drops those that would start after it.
+        """Shortens faults so that they fit into a very short run.
 
-        This is needed if a run is so short that not even its first faults fit.
+        Faults are allowed only until `faults_end_ns`. Each fault is made to end at that time, or is dropped if it would
+        start later.
         """
         end_ns = self._plan.faults_end_ns
         started = [fault for fault in episode if isinstance(fault.at, int) and fault.at < end_ns]

@@ -61,9 +61,9 @@ def _list_damaged_files(log: RunLog) -> list[DamagedFile]:
 
 
 def _blame_last_crash_of_aborted_run(log: RunLog) -> list[CrashAttempt]:
-    """Returns a list with the last injected crash of an aborted run, marked as failed, or [] if there is none.
+    """Blames an aborted run on the last node crash that was injected, so that later runs avoid that crash.
 
-    That crash may have caused the abort, so later runs should avoid it.
+    Returns a list that holds that crash with `failed=True`, or [] if no crash is to blame.
     """
     if log.interrupted:
         return []
@@ -100,9 +100,8 @@ def _list_fault_attempts(log: RunLog, culprit: Fault | None, *, is_checked: bool
             duration_ns = max(step.at for step in log.fault_steps) - start_ns
         if isinstance(fault.at, int) and isinstance(fault.until, int):
             if start_ns >= culprit_start_ns:
-                # The store may already have been broken, so this fault may have waited long for a recovery. Record only
-                # its planned duration. Otherwise, later runs would consider this fault type well tested and choose it
-                # less often.
+                # Record only the planned duration, because the fault may have been kept waiting by an already broken
+                # store. Each fault type has a time budget over all runs, and that wait would use it up.
                 duration_ns = 0
             # Record at least the planned duration. A fault that ends early still uses up its whole time slot, because
             # the next fault does not start sooner.
@@ -141,7 +140,7 @@ def _guess_culprit_fault(violations: Sequence[Finding], log: RunLog, analysis: R
 
 
 def _list_impossible_operation_times(log: RunLog, analysis: RunAnalysis) -> Iterator[int]:
-    """Yields, for each invalid history, the invocation time of the first operation that the checker cannot explain."""
+    """Yields, for each invalid history, the time at which its first impossible operation was invoked."""
     for verdict in analysis.verdicts.values():
         index = (verdict.as_dict().get("first_impossible") or {}).get("invoke_index")
         if index is not None:

@@ -31,7 +31,7 @@ class FaultKindSummary(msgspec.Struct, frozen=True):
     tries: int
     # `total_tries` counts how often the fault took effect in all runs against this store.
     total_tries: int
-    # `failures` counts how often this was the last fault before a violation.
+    # `failures` counts how often the fault was the last one to be injected before a violation.
     failures: int
 
     @property

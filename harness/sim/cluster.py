@@ -1,19 +1,20 @@
 """Simulates a cluster in virtual time and in a single thread, so that the seed alone decides what happens in a run.
 
-The simulator runs the real node's Raft, storage, recovery and request handling code. It replaces only sockets, HTTP
-parsing, files and clocks. Raft's invariants are checked each time a node has handled an input
-(`harness/sim/invariants/step_checks.py`).
+The simulator runs the real node's code for Raft, storage, recovery, parsing requests and choosing responses. It
+replaces only sockets, HTTP parsing, files and clocks. Raft's invariants are checked each time a node has handled an
+input (`harness/sim/invariants/step_checks.py`).
 
 Raft must stay safe under the following faults. It must also make progress again once a majority is running and
 connected.
 
-- Messages are lost, duplicated, delayed or reordered (`harness/sim/env/network.py`).
+- Messages are lost, duplicated, delayed, reordered, or held back for a long time (`harness/sim/env/network.py`).
 - Processes are paused, slowed down, or killed, even between two sends or disk writes.
 - Power cuts lose any subset of the unsynced writes (`harness/sim/env/file_system.py`).
 - Disks are slow, full or failing. A node must stop after a failed write.
 - Clocks drift, jump and freeze. Only lease reads depend on clocks: they assume that the drift is bounded.
 
-Raft is not expected to survive a disk that ignores fsync, or a member that comes back with an empty disk.
+No protocol like Raft can survive a disk that only pretends to sync, or a node that comes back with an empty disk under
+the name of an existing member.
 """
 
 from __future__ import annotations
@@ -82,9 +83,9 @@ def apply_raft_settings_to_build(build: Build, limits: Limits) -> Build:
 
 
 def _list_node_builds(build: Build, conditions: Conditions, node_index: int) -> list[Build]:
-    """Returns the builds that a node cycles through, one for each start.
+    """Returns copies of the node's program (`build`) that differ only in their Raft settings, such as timeouts.
 
-    The builds have the same code, and differ only in their Raft settings, such as timeouts.
+    The node switches to the next copy at each restart.
     """
     return [apply_raft_settings_to_build(build, limits) for limits in conditions.limits_for_node(node_index)]
 
@@ -230,7 +231,8 @@ class SimulatedCluster:
     def run_final_checks(self) -> InvariantViolation | None:
         """Checks all invariants at the end of a run, and returns the violation, if any.
 
-        If `lost_disks` is set, this also tests what happens when that many nodes lose their disks.
+        If the scenario sets `lost_disks`, this then wipes the disks of some nodes, and checks that the other nodes keep
+        their committed data.
         """
         if self._listener.violation_ns is not None:
             return None
@@ -281,6 +283,10 @@ class SimulatedCluster:
             listener.reports.append(FaultProgress(fault, phase, now_ns, {}, evidence))
 
     def poll(self, until: int) -> list[ClusterReport]:
+        """Advances virtual time to `until`, but stops early at the first event that the main loop needs to see.
+
+        So a fault that waits for an event, such as an election, starts at the exact instant of that event.
+        """
         scheduler, listener = self.scheduler, self._listener
         if listener.violation_ns is not None:
             scheduler.now_ns = max(scheduler.now_ns, until)

@@ -1,4 +1,4 @@
-"""Turns the events of simulated hosts and clients into reports for the main loop."""
+"""Collects what happens to simulated nodes and clients, such as elections and responses, for the test's main loop."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Runs one simulated scenario in memory, without writing a file or reading a real clock.
 
-Searching for a failing seed or shrinking a failure needs thousands of these runs. To also get a result folder and a
-report, use `harness/runner/run.py`.
+Searching for a failing seed or shrinking a failure needs thousands of these runs. `harness/runner/run.py` performs the
+same simulation, but also writes a result folder and a report.
 """
 
 from __future__ import annotations
@@ -86,7 +86,10 @@ def simulate(
 
 
 def drive_simulated_run(loop: LoopState, cluster: SimulatedCluster, scenario: Scenario) -> None:
-    """Runs a test on a simulated cluster, then does the final invariant checks and records any violation."""
+    """Runs a test on a simulated cluster, then does the final invariant checks and records any violation.
+
+    In black-box mode, the nodes' internal state is not checked against Raft's invariants.
+    """
     loop.introspection = None if scenario.black_box else cluster
     log = loop.log
     try:

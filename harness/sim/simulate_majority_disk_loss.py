@@ -1,8 +1,7 @@
 """Tests a disaster at the end of a run: most nodes lose their disks, and an operator simply restarts all nodes.
 
-No store can stay available with its data after that. But a node that still has the committed data must not lose it. The
-wiped nodes form a majority, so they elect a leader with an empty log. The other nodes must refuse to follow that
-leader.
+The wiped nodes form a majority, so they elect a leader with an empty log. No store can keep serving its old data after
+that. But a node that still has the committed data must not lose it, so it must refuse to follow that leader.
 
 No other invariant is checked during this test.
 """
@@ -58,8 +57,8 @@ def _wipe_disks_and_restart(ctx: SimulatedFaultContext, lost_disk_count: int) ->
             continue
         core = host.core
         index = min(core.commit, core.durable)
-        # A node protects its data by refusing to follow a leader whose disk was wiped. It detects the wipe because the
-        # leader's data directory has a new id. So require this only of nodes that know the old ids.
+        # Expect a node to keep its data only if it knows the old data directory ids of the wiped nodes. A changed id is
+        # how the node recognizes a leader whose disk was wiped, and refuses to follow it.
         if node not in wiped_nodes and core.configured_at <= index and core.known.keys() >= {*wiped_nodes, ORIGIN}:
             copies[node] = index, core.log.digest_at(index)
         kill_node(ctx, node, power_cut=True)
@@ -99,7 +98,7 @@ def _find_lost_copy(ctx: SimulatedFaultContext, copies: SurvivingCopies) -> Inva
 def _follows_wiped_leader(follower: SimulatedHost, leader: SimulatedHost) -> bool:
     """Returns whether `follower` follows `leader` although it knows that the leader's disk was wiped."""
     incarnation = leader.disk.incarnation
-    # `leader` must really be leading the follower's term now. Otherwise, the follower may just have received a delayed
-    # message from before the wipe, which is not a bug.
+    # Count `leader` only if it leads the follower's term right now. Otherwise, the follower may just have received an
+    # old message that `leader` sent before it lost its disk. That is not a bug.
     is_current_leader = leader.core.role == LEADER and leader.core.term == follower.core.term
     return is_current_leader and follower.core.known.get(leader.id, incarnation) != incarnation

@@ -1,6 +1,7 @@
 """Records a trace of a simulated run: which messages were sent, and which state changes they caused.
 
-Tracing is off in normal runs. A failing seed is simulated a second time with tracing on, and behaves identically.
+The recorder is a wrapper around the usual observer, so tracing costs nothing when it is off. A failing seed is
+simulated a second time with tracing on, and behaves identically.
 
 Each record has a number `i`, a time `t` in nanoseconds, a node `n` and a kind `k`. Its field `c` lists the numbers of
 the earlier records that caused it. The kinds are:
@@ -56,7 +57,7 @@ class TraceRecorder(StepObserver):
         self.records: list[dict[str, Any]] = []
         self._wrapped = wrapped
         self._last_states: dict[str, tuple[Any, ...]] = {}
-        # The following dicts map messages, nodes and disk writes to the numbers of their trace records.
+        # The following dicts map each message, node and disk write to the index of its latest record in `records`.
         self._last_send_by_message: dict[bytes, int] = {}
         self._last_step_by_node: dict[str, int] = {}
         self._step_by_persist: dict[tuple[str, int], int] = {}

@@ -26,7 +26,7 @@ def _find_program_command() -> str:
     try:
         relative_path = os.path.relpath(executable)
     except FileNotFoundError:
-        # The working directory has been removed, so only an absolute path works.
+        # The working directory has been deleted, so the program can only be named by its absolute path.
         return str(executable)
     if relative_path.startswith(os.pardir):
         return str(executable)

@@ -51,7 +51,7 @@ class ProgressReporter:
         """Shows a message on a line of its own."""
 
     def update_progress(self, elapsed_seconds: float, total_seconds: float, status: str) -> None:
-        """Shows how far the work has come, together with a short description of its current state."""
+        """Shows the progress of a run or another long task. `status` is a short text about its current state."""
 
 
 class SilentProgress(ProgressReporter):

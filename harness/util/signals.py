@@ -64,8 +64,8 @@ def _handle_stop_signal(signal_number: int, _frame: object) -> None:
 def defer_interrupts() -> Iterator[None]:
     """Postpones Ctrl-C and other stop signals during a `with` block.
 
-    If any such signal arrived, one `KeyboardInterrupt` is raised when the block ends. Nested blocks leave that to the
-    outermost one.
+    If any such signal arrived, one `KeyboardInterrupt` is raised when the block ends. If blocks are nested, it is
+    raised when the outermost block ends.
     """
     _state.defer_depth += 1
     try:

@@ -73,7 +73,7 @@ def is_frequent_failure(failures: int, runs: int) -> bool | None:
 
 
 def runs_needed_to_reproduce(failures: int, runs: int, miss_probability: float = 0.01) -> int:
-    """Returns how often to rerun a flaky test, so that its failure almost certainly shows up again.
+    """Returns how many times a flaky test must be rerun for its failure to almost certainly show up again.
 
     The test has failed in `failures` of `runs` runs so far. The chance that all of the reruns pass is at most
     `miss_probability`.
@@ -81,8 +81,9 @@ def runs_needed_to_reproduce(failures: int, runs: int, miss_probability: float =
     assert 0 < failures <= runs, "the rate of a failure that never occurred is unknown"
     chance_of_only_passes = 1.0
     further_runs = 0
-    # A few runs give only a rough failure rate, so use Laplace's rule of succession: the next run fails with
-    # probability (failures + 1) / (runs + 2). Each iteration assumes one more passing run, which lowers that estimate.
+    # Multiply the chances that the first, second, third... rerun passes, until the product is small enough. A few runs
+    # give only a rough failure rate, so use Laplace's rule of succession: (failures + 1) / (runs + 2). Each rerun that
+    # is assumed to pass counts as one more run in that formula.
     while chance_of_only_passes > miss_probability:
         chance_of_only_passes *= (runs - failures + 1 + further_runs) / (runs + 2 + further_runs)
         further_runs += 1

@@ -33,10 +33,10 @@ from splitbrain.raftnode.replica import CANDIDATE, LEADER, PRE_CANDIDATE, Core
 def count_coverage_of_stale_append(
     cluster: TrackedCluster, node: TrackedNode, core: Core, message: AppendEntries
 ) -> None:
-    """Updates the coverage counters if an AppendEntries has an old term, or if its sender has restarted since.
+    """Counts, for test coverage, an AppendEntries that has an old term or was sent before its sender restarted.
 
-    To save time, the caller skips most messages. It calls this function only when the term in the messages changes, or
-    after a node has restarted.
+    For speed, the caller skips a message if the node has already received one from the same term, and no node has
+    restarted in between.
     """
     if message.term < core.term:
         cluster.record_hit("append-of-old-term")

@@ -17,8 +17,8 @@ class TrackedNode:
 
     Attributes:
         announced_role: The Raft role that the node last reported.
-        append_term: The term of the latest AppendEntries that the node received. It is reset to 0 when any node
-        restarts, so that the next message is checked for coming from a dead process.
+        append_term: The term of the latest AppendEntries that the node received. Only messages of another term are
+            checked for being outdated. So this is reset to 0 when any node restarts, to force a new check.
         append_round: The highest heartbeat number that has arrived in `append_term`.
         append_commit: The highest commit index that has arrived in `append_term`.
         term_at_crash: The node's in-memory term at its last crash.
@@ -43,15 +43,15 @@ class TrackedCluster:
     """Holds the facts about a whole simulated cluster that are needed to measure test coverage.
 
     Attributes:
-        first_rounds: For each node, the first heartbeat or election number that it has used since its last start. A
-        message with a lower number was sent before the restart.
+        first_rounds: Nodes number their heartbeats and elections. This holds the number from which each node has
+            counted since its last start. A message with a lower number was sent before that start.
         last_transfer: The target node and the term of the latest leadership transfer.
         commit: The highest index that any node has committed.
         commit_digest: The hash of the log up to that index.
         committed_sequences: For each client session, the sequence number of its latest committed request.
         former_learners: All nodes that have been learners at some time.
         old_term_replicas: Tracks uncommitted entries from an earlier term that have reached a majority (figure 8 of the
-        Raft paper). Maps each entry's (index, term) to the nodes that store it.
+            Raft paper). Maps each entry's (index, term) to the nodes that store it.
     """
 
     record_hit: Callable[[str], None]

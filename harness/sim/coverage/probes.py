@@ -69,8 +69,8 @@ class NodeProbes:
                     message_probes.count_coverage_of_append_reply(cluster, core, message)
             else:
                 if type(message) is RequestVote:
-                    # Rejected votes are counted too, but the node has not decided on this request yet. So ask to be
-                    # called back once it has.
+                    # Ask for a call of `on_step` after the node has handled this vote request. Only then can a
+                    # rejection be seen and counted.
                     self.wants_next_step = True
                 message_probes.count_coverage_of_non_append_message(cluster, core, message)
         if event.requests and core.role == LEADER:

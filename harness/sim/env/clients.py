@@ -83,7 +83,7 @@ class SimulatedClient:
     def break_connection(self, home_node: str, node: str, host: SimulatedHost) -> bool:
         """Fails the client's current request if it uses a connection that has just broken. Returns whether it did.
 
-        The broken connection leads to `node`, from the clients that are located at `home_node`.
+        The request is affected if the client runs next to `home_node`, and has sent the request to `node`.
         """
         if not self._attempt_token or (home_node, node) != (self._home_node, self._attempt_node):
             return False

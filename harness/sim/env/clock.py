@@ -13,8 +13,8 @@ from splitbrain.raftnode.replica import NEVER
 class SimulatedClock:
     """A node's monotonic clock, which runs at its own rate and can jump ahead or freeze.
 
-    The clock never goes back, because a real monotonic clock never does. Simulating that would make correct nodes look
-    buggy. For example, a leader with a hung disk must step down after a timeout, and would miss that deadline.
+    Like a real monotonic clock, it never goes back. A backward jump would make correct nodes look buggy. For example, a
+    leader with a hung disk must step down after a timeout. If its clock went back, it would step down too late.
     """
 
     __slots__ = ("_anchor_global_ns", "_anchor_local_ns", "_base_rate", "_rate", "_skewed_rates", "scheduler")

@@ -59,11 +59,11 @@ class HostConditions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     Attributes:
         turn: The CPU time that one iteration of a node's event loop takes. Inputs that arrive meanwhile are handled in
-        the next iteration.
+            the next iteration.
         start: The time from the start of a process until it accepts connections.
         drift_ppm: The most that a node's clock may run fast or slow, in parts per million.
         incarnations: Whether each new data directory gets a unique id, as on real nodes. The id lets other nodes notice
-        that a disk was wiped.
+            that a disk was wiped.
     """
 
     turn: int = 20 * MICROSECOND
@@ -80,9 +80,9 @@ class Conditions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         founders: The number of nodes in the initial cluster. The other nodes wait to be added. 0 means all nodes.
         own_limits: Separate Raft settings for each node, in node order. If this is empty, all nodes use `limits`.
         by_turns: Whether a node switches to the next item of `own_limits` at each restart, as if an operator had
-        reconfigured it.
+            reconfigured it.
         lost_disks: How many nodes lose their disks at the end of the run (see
-        `harness/sim/simulate_majority_disk_loss.py`).
+            `harness/sim/simulate_majority_disk_loss.py`).
     """
 
     limits: Limits = Limits()

@@ -25,8 +25,8 @@ from splitbrain.raftnode.storage import is_segment, is_snapshot
 # A simulated node reconnects with the same exponential backoff as a real one (`raftnode/peers.py`).
 MIN_RECONNECT_DELAY_NS = 20 * MILLISECOND
 MAX_RECONNECT_DELAY_NS = 200 * MILLISECOND
-# A fault can kill a node while it is starting up and reading its data from disk. The node dies after a random number of
-# disk operations, up to this limit. Most startups need fewer operations, so the kill can come at any stage.
+# A fault can kill a node while it is starting up. The node dies after a random number of disk operations, up to this
+# limit. The limit exceeds the length of most startups, so that even their last operations can be hit.
 MAX_RECOVERY_DISK_OPERATIONS = 20
 
 
@@ -38,14 +38,14 @@ class SimulatedFaultContext:
         startup_ns: The time from the start of a process until it accepts connections.
         down_reasons: For each node, the ids of the faults that keep its process down.
         on_death_during_recovery: Called when a process dies during its startup, so that test coverage can count this.
-        pending_crashes: For each node, the latest fault that plans to crash it while it handles an input.
+        pending_crashes: For each node, the latest fault that plans to crash it between two sends or disk writes.
         disk_fault_kinds: For each node, the kinds of its active disk faults.
-        failover_seconds: The failover times that multi-step faults have measured.
+        failover_seconds: The failover times that `compound` faults have measured.
         starting_since_ns: For each node that is starting, the time at which its process was launched.
         membership_change_count: The number of membership changes that faults have requested.
         power_cut_rngs: For each node, the random generator that decides which unsynced data survives a power cut.
-        builds: Each node's builds for two versions of the store: the version under test, and the version that upgrade
-        and downgrade faults switch to.
+        builds: For each node, two lists of programs to run. The first is for the version under test, and the second for
+            the version that an upgrade or downgrade switches to.
     """
 
     scheduler: SimulationScheduler
@@ -82,7 +82,7 @@ class SimulatedFault:
 
     Attributes:
         saved_state: Data that is needed later, to undo the fault and to report its effect. Only targets that the fault
-        really changed have an entry. For example, a node that was already down has none.
+            really changed have an entry. For example, a node that was already down has none.
         is_suspended: Whether a fault that switches on and off repeatedly is currently off.
     """
 

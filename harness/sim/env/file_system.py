@@ -1,19 +1,24 @@
 """Simulates a file system in memory that loses unsynced data at a power cut. It implements `raftnode.files.Files`.
 
-Reads see all changes, as they do through a page cache. Killing the process loses nothing. At a power cut:
+Each file and directory has a durable state, plus a list of the changes since its last sync. Reads see all changes, as
+they do through a page cache. Killing the process loses nothing. At a power cut:
 
-- Each unsynced write independently survives, vanishes, turns into zeros, or is torn.
+- Each unsynced write independently survives, vanishes, turns into zeros, or is torn. So a later write can reach the
+  disk although an earlier one does not.
 - Each unsynced creation, rename or removal of a file survives or vanishes. As in POSIX, syncing a file does not sync
   its directory entry, although most real file systems are more forgiving.
 
 A correct node handles disk faults as follows:
 
-- After a power cut, it recovers. Raft syncs its term, vote and log before it responds, so no other node depends on the
-  lost data. A node that refuses to start violates the invariant `recovery`.
-- After a failed sync or on a full disk, it stops. Retrying the sync would falsely succeed, because the unwritten pages
-  are marked clean ("fsyncgate").
+- After a power cut, it recovers. Raft syncs its term, vote and log before it responds (figure 2 of the paper), so no
+  other node depends on the lost data. A node that refuses to start after mere crashes violates the invariant
+  `recovery`.
+- After a failed sync or on a full disk, it stops, and the majority continues without it. Retrying the sync would
+  falsely succeed, because the unwritten pages are marked clean ("fsyncgate").
 - If its log is corrupted before the last record, it refuses to start. Truncating the log would discard votes and
   entries that other nodes rely on. A node that starts anyway violates the invariant `rot-noticed`.
+
+Bit rot or a read error therefore costs the cluster one replica: the node stays down for the rest of the run.
 
 The model follows FoundationDB's AsyncFileNonDurable, TigerBeetle's testing/storage.zig and turmoil-fs.
 """
@@ -28,7 +33,10 @@ DEFAULT_SECTOR_BYTES = 512
 
 
 class PowerCut(Exception):
-    """Raised by the file operation at which a planned power cut strikes. The code that catches it cuts the power."""
+    """Raised by a file operation to abort the node's code at that point.
+
+    The exception does not change any file. The caller must then simulate the power cut or the kill.
+    """
 
 
 @dataclass(slots=True)
@@ -65,8 +73,9 @@ def _apply_write(content: bytearray, offset: int, data: bytes | None) -> None:
 def _apply_torn_write(content: bytearray, offset: int, data: bytes, rng: Random, sector_bytes: int) -> None:
     """Applies a write that a power cut has interrupted.
 
-    Each sector independently ends up with the new bytes (50 %), with zeros (25 %) or with its old bytes (25 %). Bytes
-    outside the written range are never damaged, which SQLite calls "powersafe overwrite".
+    Each sector independently ends up with the new bytes (50 %), with zeros (25 %) or with its old bytes (25 %). Sectors
+    are written atomically, so bytes outside the written range are never damaged. SQLite calls this "powersafe
+    overwrite".
     """
     start, end = offset, offset + len(data)
     while start < end:
@@ -87,8 +96,7 @@ class _SimulatedInode:
         cached: The bytes that reads see.
         durable: The bytes that are on the disk.
         pending: The unsynced writes in order, as (offset, data). A truncation has None as its data.
-        settled_size: The offset at which the most recently synced append starts. Faults corrupt the log only before
-        this offset.
+        settled_size: The durable size of the file before the last sync that made it longer.
         has_lost_writes: Whether a sync has failed. The cache then shows data that will never reach the disk.
     """
 
@@ -216,11 +224,10 @@ class SimulatedFiles:
 
     Attributes:
         syncs_instantly: Whether a sync completes at once. Otherwise the data stays unsynced until the simulator calls
-        `complete_sync` after a random delay. This is reset to True when the process dies.
+            `complete_sync` after a random delay. This is reset to True when the process dies.
         operations_until_power_cut: How many more operations succeed before one raises PowerCut. None means no limit.
         next_sync_fails: Whether the next sync of a file or directory raises EIO and loses the unsynced data.
-        ignores_syncs: Whether syncs report success without making anything durable. Even one such disk can make Raft
-        lose committed data, so a violation is expected.
+        ignores_syncs: Whether syncs report success without making anything durable.
         free_bytes: The remaining space. A longer append writes as much as fits, then raises ENOSPC.
         failed_syncs: How many syncs have raised EIO.
         failed_writes: How many appends have raised ENOSPC.
@@ -232,6 +239,8 @@ class SimulatedFiles:
         self.syncs_instantly = True
         self.operations_until_power_cut: int | None = None
         self.next_sync_fails = False
+        # Raft cannot survive even one disk that ignores syncs, because its copy of an entry may complete a majority.
+        # This fault is a control experiment, so a violation is expected.
         self.ignores_syncs = False
         self.free_bytes: int | None = None
         self.failed_syncs = 0
@@ -249,9 +258,9 @@ class SimulatedFiles:
     def on_process_killed(self) -> None:
         """Closes all handles and releases all locks, as SIGKILL does. The page cache stays, so no data is lost."""
         self._clear_process_state()
-        # If a sync has failed, drop the cached data that never reached the disk. This is more forgiving than Linux,
-        # where a restarted process would read that data and assume that it is durable. No program can detect this, so a
-        # real machine needs a reboot (Rebello et al., "Can applications recover from fsync failures?", ATC 2020).
+        # If a sync has failed, drop the cached data that never reached the disk. Linux would keep that data, and a
+        # restarted process would wrongly take it for durable. No program can detect that mistake, so a real machine
+        # must be rebooted (Rebello et al., "Can applications recover from fsync failures?", ATC 2020).
         for directory in self._directories.values():
             directory.drop_caches_of_failed_syncs()
 
@@ -283,10 +292,11 @@ class SimulatedFiles:
         self._sync_in_progress = None
 
     def settled_size(self, path: str) -> int:
-        """Returns the offset at which the file's most recently synced append starts.
+        """Returns the size that the file had before the last sync that made it longer.
 
-        In the write-ahead log, this is the start of the last record. Faults corrupt the log only before this offset,
-        because a node cannot tell a corrupt last record from a write that a crash interrupted.
+        In the write-ahead log, this is the start of the last record, because each sync adds one record. A node must
+        detect corruption before this offset. Faults leave the last record alone, because corruption there looks like a
+        torn write.
         """
         return self._find_file(path).settled_size
 
@@ -399,6 +409,9 @@ class SimulatedFiles:
             self.failed_syncs += 1
             target.fail_sync()
             raise OSError(errno.EIO, "Input/output error")
+        # A sync takes time, and a power cut before `complete_sync` finds the data still unsynced. Any further disk
+        # operation completes the sync first. So "write, sync, rename, sync the directory" keeps its order, and only the
+        # last sync of such a sequence can be interrupted.
         self._sync_in_progress = target
         if self.syncs_instantly:
             self.complete_sync()

@@ -1,10 +1,10 @@
 """Simulates the machine that runs one Raft node: its process, event loop, storage and clock.
 
-The Raft logic, storage, recovery and request parsing are the real node's code. The simulated event loop follows the
-same rules as the real server (`raftnode/server.py`):
+The Raft logic, storage, recovery and request parsing are the real node's code, so this module makes no decisions about
+Raft. The simulated event loop follows the same rules as the real server (`raftnode/server.py`):
 
 - One iteration handles all inputs that arrived while the CPU was busy.
-- A message or response that depends on a disk write is held back until that write is durable.
+- A message or response is held back until the disk write named in its `after` field is durable.
 - All queued log changes go to the disk with one write and one sync.
 - A failed sync stops the node.
 """
@@ -59,8 +59,9 @@ NODE_CODE_ERRORS = (Exception, SystemExit)
 class StepObserver:
     """Gets a callback whenever a simulated node handles an input (a "step"), sends, syncs, crashes or restarts.
 
-    This base class does nothing. The subclass in `harness/sim/invariants/step_checks.py` checks Raft's invariants, and
-    raises InvariantViolation to end the run.
+    The subclass in `harness/sim/invariants/step_checks.py` checks Raft's invariants, and raises InvariantViolation to
+    end the run. This base class checks nothing, so only the nodes' event logs can reveal a broken invariant, as on a
+    real cluster.
     """
 
     def on_step(self, host: SimulatedHost, event: Event, effects: list[Effect]) -> None:
@@ -152,12 +153,12 @@ class SimulatedHost:
         up: Whether the process exists. A paused process is up.
         builds: The builds that the node cycles through, one for each start.
         epoch: A counter that rises when the process starts or dies. Scheduled events carry it, so that events for a
-        dead process are ignored.
+            dead process are ignored.
         start_count: How often the node has started on its current disk.
         pause_count: How many faults currently keep the process paused.
         cpu_time_ns: How long one iteration of the event loop takes. A slow-CPU fault raises it.
         effects_until_crash: How many more actions, such as sends or disk writes, the node performs before a planned
-        crash. It is -1 if no crash is planned.
+            crash. It is -1 if no crash is planned.
         has_bit_rot: Whether a fault has flipped a bit in the node's durable data.
         persisted: The sequence number of the last disk write that the node knows to be durable.
         deferred_effects: Maps the sequence number of a disk write to the messages and responses that wait for it.
@@ -245,8 +246,8 @@ class SimulatedHost:
         self.timer_local_ns = NEVER
         self.busy_until_ns = 0
         self.is_iteration_scheduled = False
-        # Whether anything besides Raft messages may be waiting, such as a timer or a client request. While this is
-        # False, the event loop saves time by looking only at the messages.
+        # Whether the node may have inputs other than Raft messages to handle, such as a timer or a client request.
+        # While this is False, the event loop saves time by looking only at the messages.
         self.has_other_inputs = True
 
     # --- Starting and stopping the process ---
@@ -406,7 +407,10 @@ def wake_event_loop(host: SimulatedHost) -> None:
 
 
 def resume_host(host: SimulatedHost) -> None:
-    """Ends one fault's pause of the process. If no other fault pauses it, it handles its waiting inputs at once."""
+    """Resumes a paused process, unless another fault still keeps it paused.
+
+    The resumed process at once handles all inputs and timers that have piled up.
+    """
     host.pause_count -= 1
     if host.pause_count:
         return
@@ -447,8 +451,8 @@ def _process_all_inputs(host: SimulatedHost, local_now_ns: int) -> None:
     The process may die in any of these steps. Its input queues are then empty, so the remaining steps do nothing.
     """
     host.has_other_inputs = False
-    # Request deadlines can only have passed if the timer has just fired, so skip the search otherwise. A timer that has
-    # fired leaves `timer_local_ns` set to NEVER.
+    # Look for expired client requests only if the node's timer has just fired, because no request can have expired
+    # otherwise. `timer_local_ns` is NEVER after the timer has fired.
     if host.timer_local_ns == NEVER:
         _call_node_code(host, host.pending_requests.expire_requests, local_now_ns)
     if host.disk.last_durable_persist > host.persisted:
@@ -570,7 +574,7 @@ def _start_disk_write(host: SimulatedHost) -> None:
 
 
 def _finish_disk_write(host: SimulatedHost, epoch: int) -> None:
-    """Completes a disk write. If the process is paused, it learns of the completion only when it resumes."""
+    """Completes a disk write. A paused process notices this, and starts its next write, only when it resumes."""
     if epoch != host.epoch:
         return
     batch = host.disk.finish_write()

@@ -1,16 +1,19 @@
 """Simulates the network between nodes and clients: delay, loss, duplication, partitions and broken connections.
 
-Each link carries messages in one direction, and has one of two modes. Raft must survive both (paper section 5.1).
+Each link carries messages in one direction, and has one of two modes. Raft must survive both (paper section 5.1), so a
+run may use either.
 
-- A stream, the default, behaves like TCP. It keeps messages in order, and loses them only if the connection breaks.
-- In datagram mode, any message can be lost, duplicated, reordered, or delivered much later.
+- A stream is the default, because real nodes use TCP. It keeps messages in order. It loses them only if the connection
+  breaks, which the sender notices.
+- In datagram mode, any message can be lost, duplicated, reordered, or delivered much later, even after a restart.
 
 During a partition, datagrams are dropped. A stream buffers its messages instead, because TCP would retransmit them.
 Between two nodes, the connection breaks after the same timeout as on real nodes (`raftnode/peers.py`). The buffered
-messages are then lost, and so are new ones until the sender has reconnected.
+messages are then lost, and so are new ones until the sender has reconnected, with the backoff of a real node.
 
 The `clog` fault, and a partition with the parameter `hold`, buffer all messages and deliver them when the fault ends.
-These late messages expose nodes that act on outdated information.
+This imitates a middlebox that has already acknowledged the messages. Such late messages expose nodes that act on
+outdated information.
 """
 
 from __future__ import annotations
@@ -97,7 +100,7 @@ class SimulatedLink:
         self.clog_count += clogs
         self.delay_ns += delay_ns
         self.jitter_ns += jitter_ns
-        # Without rounding, floating-point error would leave a tiny nonzero rate after a fault has been healed.
+        # Round the probabilities, or floating-point error would leave a tiny chance of loss after a fault has ended.
         self.loss = max(0.0, round(self.loss + loss, 9))
         self.duplication = max(0.0, round(self.duplication + duplication, 9))
         self.late = max(0.0, round(self.late + late, 9))
@@ -245,5 +248,8 @@ class SimulatedNetwork:
         }
 
     def links_between(self, source: str, to: str) -> tuple[SimulatedLink, ...]:
-        """Returns the links for Raft messages, client requests and responses from one location to another."""
+        """Returns the links for Raft messages, client requests and responses from one location to another.
+
+        A location is a node together with the clients that run next to it.
+        """
         return (self.peers[source][to], self.requests[source][to], self.responses[source][to])

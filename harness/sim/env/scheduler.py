@@ -5,8 +5,8 @@ Events run in time order. Events with the same time run in the order in which th
 Each link, disk, clock, timeout and client has its own random generator, with a name such as "disk/n3". So removing one
 client, for example, does not change the random numbers that the other components get.
 
-The scheduler also hashes all events and node states, so that two runs can be compared. This "trace hash" is
-reproducible only with the same build and the same minor version of Python. `run.json` records both.
+The scheduler also hashes the time and order of all events, and the nodes' states, so that two runs can be compared.
+This "trace hash" is reproducible with the same build and the same minor version of Python. `run.json` records both.
 """
 
 from __future__ import annotations
@@ -52,7 +52,8 @@ class SimulationScheduler:
     def cancel_events_of(self, owner: object) -> int:
         """Cancels the scheduled events that belong to `owner`, such as the messages in flight on one network link.
 
-        An event belongs to the object that was passed to `call_at` as `second`. Returns how many events were cancelled.
+        An event belongs to `owner` if its callback would be called as `callback(..., owner)`. Returns how many events
+        were cancelled.
         """
         remaining = [event for event in self.heap if event[4] is not owner]
         cancelled_count = len(self.heap) - len(remaining)
@@ -62,7 +63,10 @@ class SimulationScheduler:
         return cancelled_count
 
     def create_rng(self, stream_name: str) -> Random:
-        """Returns the random stream with this name. Seeding by text is independent of Python's hash randomization."""
+        """Returns a random number generator that is seeded with the run's seed and `stream_name`.
+
+        The seed is a string, which `Random` treats the same in every process, despite Python's hash randomization.
+        """
         return Random(f"{self._seed}/{stream_name}")  # noqa: S311 - a simulation needs no cryptographic randomness
 
     def draw_once(self, stream_name: str) -> float:

@@ -76,11 +76,11 @@ def _check_commit_quorum(cluster: ClusterShadow, leader: NodeShadow, index: int)
     """Checks that the entry which a leader commits is on the disks of a quorum.
 
     Committing an entry also commits all earlier entries. If these include a membership change, that change must be on
-    the disks of a quorum of the new members.
+    the disks of a quorum of the configuration that it introduces.
     """
     holders = cluster.find_nodes_storing(index, leader.digests[index])
-    # A leader can commit one membership change and immediately append the next. It has then counted the quorum under
-    # its previous membership. So accept a quorum of either the current or the previous membership.
+    # Accept an entry that is on a quorum of either the current or the previous membership. The leader may have
+    # committed the entry under the previous membership, and then at once appended the next membership change.
     previous_configuration = leader.configuration_before_step[1]
     current_groups, previous_groups = voter_groups(leader.configuration), voter_groups(previous_configuration)
     if is_quorum(current_groups, holders):

@@ -59,7 +59,7 @@ def record_durable_vote(node: NodeShadow, term: int, vote: str) -> None:
 
 
 def check_sent_message(cluster: ClusterShadow, node: NodeShadow, effect: Send) -> None:
-    """Checks that the term, vote or log entries that a Raft message promises are on the sender's disk."""
+    """Checks that a node has stored its term, vote or log entries on disk before it reports them in a Raft message."""
     message = effect.message
     term = message.term
     # Acknowledged entries must be on the sender's disk. Skip this check if the sender has moved to a later term since
@@ -93,10 +93,10 @@ def check_sent_message(cluster: ClusterShadow, node: NodeShadow, effect: Send) -
 
 
 def _check_transferee_is_caught_up(cluster: ClusterShadow, leader: NodeShadow, transferee_id: str) -> None:
-    """Checks that a leader hands over its leadership only to a node that has its log on disk (Raft thesis 3.10).
+    """Checks that the target of a leadership transfer has the leader's log on its disk (Raft thesis 3.10).
 
     Only the durable part of the leader's log is compared. The leader may have appended more commands right after it
-    decided to send TimeoutNow.
+    decided to send TimeoutNow, and the target cannot have those yet.
     """
     transferee = cluster.nodes.get(transferee_id)
     # The logs of the leader and its chosen successor may differ in two cases, so skip the check then:
@@ -133,7 +133,7 @@ def _check_vote_is_durable(node: NodeShadow, term: int, candidate: str) -> None:
 
 
 def _check_acknowledgement(cluster: ClusterShadow, node: NodeShadow, leader_id: str, term: int, match: int) -> None:
-    """Checks that the acknowledged log is on the follower's disk, and equals the log of that term's leader."""
+    """Checks that the entries which a follower acknowledges are on its disk, and match the log of its leader."""
     stored = node.disk_digests
     if match >= len(stored):
         message = f"acknowledges index {match}; its disk ends at {len(stored) - 1}"

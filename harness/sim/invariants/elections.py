@@ -126,8 +126,11 @@ def _record_vote_grant(node: NodeShadow, reply: VoteReply) -> None:
 def _check_higher_term_adopted(node: NodeShadow, message: Message) -> None:
     """Checks that a node adopts the term of a received message if that term is higher than its own.
 
-    The node need not do so for a pre-vote, or for a message from itself or from a member whose disk was replaced. It
-    may also ignore a vote request in order to protect a current leader.
+    The node may keep its term in these cases:
+
+    - The message is a pre-vote, whose term has not begun yet.
+    - The sender is the node itself, or a member that has lost its disk and so has forgotten its votes.
+    - The message is a vote request, which a node may ignore so that a working leader is not deposed.
     """
     core = node.core
     if core.term >= message.term or _carries_future_term(message) or not _is_from_valid_peer(node, message):
@@ -138,8 +141,8 @@ def _check_higher_term_adopted(node: NodeShadow, message: Message) -> None:
             # restart, it may have promised a leader not to vote, as part of a read lease. The node cannot remember
             # whether it did, so it waits until any such promise has expired.
             return
-        # A node that hears from a leader ignores candidates (Raft thesis 4.2.3).
-        # With leases, the node must ignore candidates even if it no longer knows who the leader is (Raft thesis 6.4.1).
+        # A node that hears from a leader ignores candidates (Raft thesis 4.2.3). With read leases, it does so even if
+        # it no longer knows the leader, because that leader's lease may still be valid (Raft thesis 6.4.1).
         if core.limits.sticky and (node.leader or core.leader or core.limits.lease_drift):
             return
     text = f"receives {type(message).__name__} of term {message.term} and stays in term {core.term} as {core.role}"
@@ -154,8 +157,8 @@ def _check_leader_stickiness(node: NodeShadow, event: Arrived, candidate: str, g
     core = node.core
     if not (core.limits.sticky and node.leader and node.role == FOLLOWER):
         return
-    # Skip the check if anything but ordinary vote requests arrived in this batch. Another message could have told the
-    # node that its leader is gone, which allows it to vote at once.
+    # Allow the vote if the node also received a message that could show that its leader is gone. That can be any
+    # message other than a vote request, or a vote request for a leadership transfer.
     if any(type(message) is not RequestVote or message.transfer for message in event.messages):
         return
     silence_ns = node.host.clock.now() - core.heard_at
@@ -231,14 +234,15 @@ def _check_vote_respects_leases(cluster: ClusterShadow, voter: NodeShadow) -> No
 def _lease_depends_on_voter(cluster: ClusterShadow, leader: NodeShadow, voter_id: str) -> bool:
     """Returns whether the leader's read lease would be unsafe if this voter voted for another node now.
 
-    A follower that acknowledges a heartbeat promises not to vote for some time. The lease is based on these promises,
-    for the last heartbeat that a quorum has acknowledged.
+    A follower that acknowledges a heartbeat promises not to vote for some time. The lease relies on these promises. It
+    starts at the last heartbeat that a quorum has acknowledged.
     """
     core = leader.core
     promises_ns = {node_id: _vote_blackout_ns(node.core.limits) for node_id, node in cluster.nodes.items()}
     follower_rounds = {peer: progress.round_acked for peer, progress in core.progress.items()}
     acked_rounds = {**follower_rounds, leader.id: core.round}
-    # The lease may be older than a membership change, so accept a quorum of any configuration in the leader's log.
+    # The leader may have got its lease before a membership change. So the nodes that granted the lease may be a quorum
+    # of any configuration in the leader's log.
     all_groups = [voter_groups(configuration) for _, configuration in leader.configurations]
 
     def quorum_promise_without_voter_ns(min_round: int) -> int:
@@ -250,17 +254,16 @@ def _lease_depends_on_voter(cluster: ClusterShadow, leader: NodeShadow, voter_id
         return max(highest_value_reached_by_quorum(groups, other_promises_ns) for groups in all_groups)
 
     lease_round = max(highest_value_reached_by_quorum(groups, acked_rounds) for groups in all_groups)
-    # The lease does not depend on a voter that did not acknowledge the heartbeat on which the lease is based.
+    # The lease comes from the acknowledgements of one heartbeat. If this voter sent none, it is free to vote.
     if follower_rounds.get(voter_id, -1) < lease_round:
         return False
-    # The lease is also safe if a quorum of other nodes has promised to wait longer than this voter.
+    # This voter is also free to vote if a quorum of other nodes has promised not to vote for a longer time than it has.
     if promises_ns[voter_id] < quorum_promise_without_voter_ns(lease_round):
         return False
     if promises_ns[voter_id]:
         return True
-    # This voter is configured to vote at any time, so its acknowledgement was no promise. The lease is then safe only
-    # if a quorum of other nodes is configured to hold back their votes. Otherwise the leader wrongly relies on this
-    # voter.
+    # This voter's settings let it vote at any time, so a lease must not rely on it. The lease is justified only if a
+    # quorum of other nodes has promised not to vote for a while, by acknowledging any heartbeat.
     return not quorum_promise_without_voter_ns(0)
 
 

@@ -33,8 +33,8 @@ ONE_HALF_OF_JOINT = Cause("one-half", "a majority of one half of the joint confi
 IGNORED_HIGHER_TERM = Cause("ignores-higher-term", "it must adopt a higher term")
 COUNTED_EARLIER_TERM = Cause("earlier-term", "only entries of its own term may be committed by counting replicas")
 STATE_PART_DESCRIPTIONS = {"key": "keys", "client": "client sessions"}
-# To find out why a node's state is wrong, the checker replays the whole log once for each possible mistake. That is
-# slow, so it is done only if the node applied at most this many entries at once.
+# To explain a wrong state, the checker tries skipping or repeating each newly applied entry. Every try replays the
+# whole log, which is slow. So the checker tries this only if there are at most this many new entries.
 MAX_REPLAYED_STEP_ENTRIES = 6
 MAX_LISTED_STATE_PARTS = 3
 

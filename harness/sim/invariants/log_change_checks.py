@@ -140,7 +140,10 @@ def _check_appended_configuration(leader: NodeShadow) -> None:
 
 
 def check_durable_snapshot(cluster: ClusterShadow, node: NodeShadow, event: SnapshotReady) -> None:
-    """Records a snapshot that has become durable. If the node has installed it, checks the restored state too."""
+    """Records a snapshot that has become durable.
+
+    If the node has installed the snapshot, this also checks that the restored state equals the correct state.
+    """
     index = event.snapshot.last.index
     if index < node.snapshot_index:
         message = f"has a snapshot up to index {index} after one up to {node.snapshot_index}"
@@ -157,7 +160,8 @@ def check_durable_snapshot(cluster: ClusterShadow, node: NodeShadow, event: Snap
         # now. Otherwise, the checker would think that the node had committed these entries on its own.
         node.commit = max(node.commit, index)
         if not event.snapshot.configured[0]:
-            # A joining node starts without a configuration, and learns the initial one from the snapshot.
+            # Copy the cluster's initial configuration from the installed snapshot. A node that joined later started
+            # without a configuration, so this is how it learns the initial one.
             node.initial_configuration = event.snapshot.configured
         node.configurations = [node.initial_configuration]
         node.record_configurations(1, cluster.full_log_entries(node))

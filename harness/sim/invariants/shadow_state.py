@@ -35,7 +35,7 @@ StateFingerprint = tuple[int, int, object, int]
 
 
 class Cause(NamedTuple):
-    """Names the probable mistake behind a violation. `name` is stable, and `explanation` is for people."""
+    """The probable mistake behind a violation. `name` is a fixed identifier, and `explanation` is text for people."""
 
     name: str
     explanation: str
@@ -61,8 +61,8 @@ class ObservedHost(Protocol):
     id: str
     core: Core
     up: bool
-    # The number of the latest disk write that the node knows to be durable. The host has already sent all messages that
-    # were waiting for this write or an earlier one.
+    # The sequence number of the latest disk write that the node knows to be durable. A message is held back until the
+    # write that it depends on is durable. All messages that depend on writes up to this one have been sent.
     persisted: int
 
     @property
@@ -114,7 +114,7 @@ class NodeShadow:
     # Each disk write of the node's current process has a sequence number. This is the number of the latest durable
     # write.
     durable_persist: int = 0
-    # Maps the number of each unfinished write to the hashes of its log entries.
+    # Maps the sequence number of each unfinished disk write to the hashes of the log entries in that write.
     pending_writes: dict[int, Sequence[bytes]] = field(default_factory=dict)
     # Maps the number of each unfinished write that truncates the log to the index of the truncation.
     pending_truncations: dict[int, int] = field(default_factory=dict)
@@ -190,7 +190,7 @@ class ClusterShadow:
         digest_by_position: The log hash that was first seen for each (index, term).
         commit_terms: The term of the leader that committed each entry.
         entries: The committed entries.
-        commit_groups: The set of voters that was in effect at the latest commit, or both sets during joint consensus.
+        commit_groups: The voters of which a quorum stored the last committed entry. Joint consensus has two such sets.
         reference_state: The checker's own correct state machine, with which the nodes' states are compared.
         reference_answers: The correct response to each committed entry.
         reference_fingerprints: A short summary of the correct state after each committed entry.
@@ -219,7 +219,10 @@ class ClusterShadow:
         return len(self.committed_digests) - 1
 
     def record_new_commits(self, leader: NodeShadow) -> None:
-        """Appends a leader's newly committed entries to the checker's committed log, and computes their results."""
+        """Appends a leader's newly committed entries to the checker's committed log, and computes their results.
+
+        All other nodes must later commit and apply the same entries.
+        """
         core = leader.core
         for index in range(len(self.committed_digests), core.commit + 1):
             entry = core.log.entry(index)
@@ -236,7 +239,7 @@ class ClusterShadow:
         return self.encoded_states[index]
 
     def replay_entries(self, indexes: Iterable[int], max_sessions: int) -> bytes:
-        """Applies these committed entries to an empty state machine in the given order, and returns its encoding."""
+        """Applies these committed entries to an empty state machine in order, and returns the final state as bytes."""
         state = State()
         for index in indexes:
             apply(KEY_VALUE, state, self.entries[index], index, max_sessions)

@@ -3,9 +3,12 @@
 The invariants are the safety properties in figure 3 of the Raft paper, plus stricter rules. The stricter rules expose a
 bug at once, even if it would only rarely lose data. A run ends at its first violation.
 
-For speed, each check looks only at what has changed since the node's previous step (`shadow_state.py`). From time to
-time, `whole_cluster_checks.py` checks everything from scratch. The checker has its own quorum counting and its own
-state machine, because the node's versions may contain a deliberately planted bug.
+For speed, each check looks only at what has changed since the node's previous step (`shadow_state.py`). A step
+therefore costs O(1), or O(nodes) if a quorum must be counted. From time to time, `whole_cluster_checks.py` checks
+everything from scratch.
+
+The checker counts quorums itself, and runs its own state machine. It never uses the node's `Rules`, because
+deliberately planted bugs replace that code.
 
 The table lists the invariants by name. Section numbers refer to the Raft paper, or to Ongaro's thesis where stated.
 
@@ -16,15 +19,15 @@ leader-completeness      A leader has all entries that were committed in earlier
 log-matching             Entries with the same index and term are preceded by the same log (figure 3).
 commit-on-quorum         A leader commits only entries of its own term that are on a majority of disks, and followers
                          commit only what a leader has committed (5.4.2). A joint configuration needs a majority of
-                         both halves, and learners do not count (thesis 4.3).
+                         both the old and the new voters, and learners do not count (thesis 4.3).
 configuration-in-force   A node uses the last configuration in its log, committed or not (thesis 4.1).
 joint-consensus          The voters change through a joint configuration, followed by the new one (thesis 4.3).
 change-made              A membership change succeeds only after the requested configuration is committed.
 one-change-at-a-time     A leader appends a configuration only after the previous one, and an entry of its own term,
                          are committed (thesis 4.1).
 match-is-true            A follower's disk has the leader's log up to matchIndex, and nextIndex > matchIndex.
-promise-kept             Terms, votes and acknowledged entries are durable before they are sent, and survive restarts.
-                         Committed entries stay on a majority of disks.
+promise-kept             A node syncs a term, vote or entry before it announces or acknowledges it, and still has it
+                         after a restart. Committed entries stay on a majority of disks.
 form                     Logs have no gaps, terms never fall along a log, applied <= commit <= last index, and a step
                          requests at most one write to the log.
 read-safety              A linearizable read sees everything that any node had committed when the read arrived.
@@ -240,7 +243,7 @@ class InvariantChecker(StepObserver):
 
 
 def _reset_shadow_after_start(cluster: ClusterShadow, node: NodeShadow, host: ObservedHost) -> None:
-    """Resets the checker's copy of a node's state after a start, when all of that state comes from the disk."""
+    """Resets the checker's copy of a node's state to what the node has just recovered from its disk at startup."""
     core = host.core
     log = core.log
     node.host, node.core, node.log, node.core_digests = host, core, log, log.chain

@@ -52,10 +52,13 @@ def _check_election_safety(cluster: ClusterShadow, leaders: list[NodeShadow]) ->
 
 
 def _check_log_matching(nodes: list[NodeShadow], logs: LogsByNode) -> None:
-    """Checks that two logs, in memory or on disk, are equal up to any entry that has the same index and term."""
-    # Maps each (index, term) to the entry there, and to the term of the previous entry. Log matching follows by
-    # induction: if two logs agree on these, they also share the previous (index, term). That position is compared too,
-    # and so on back to index 1.
+    """Checks that if two logs have an entry with the same index and term, they are equal up to that entry.
+
+    Both the logs in memory and the logs on disk are checked.
+    """
+    # For each (index, term), all logs must agree on the entry and on the term of the previous entry. This proves log
+    # matching by induction: logs that agree at one index also share the previous (index, term), and so on back to index
+    # 1.
     entries_by_position: dict[tuple[int, int], tuple[Entry, int]] = {}
     all_logs = [(node, log) for node in nodes for log in (logs.get(node.id, []), node.disk_entries)]
     checked_logs: list[list[Entry]] = []
@@ -140,7 +143,7 @@ def _check_commits_are_durable(cluster: ClusterShadow, nodes: list[NodeShadow]) 
 
 
 def _check_configuration_sequences(running_nodes: list[NodeShadow], logs: LogsByNode) -> None:
-    """Checks that the configurations in each log follow joint consensus, and that each node uses its last one."""
+    """Checks that each node uses the last configuration in its log, and that all changes follow joint consensus."""
     for node in running_nodes:
         start_index, latest = node.core.configurations[0]
         for entry in logs[node.id][start_index:]:
