@@ -198,8 +198,8 @@ def read_run(folder: Path) -> RunFiles:
     """Loads the folder of a run.
 
     Raises:
-        FileNotFoundError: The folder has no run.json. msgspec.DecodeError: run.json is corrupt. Splitbrain writes that
-            file atomically, so another program changed it.
+        FileNotFoundError: The folder has no run.json.
+        msgspec.DecodeError: run.json is corrupt. Splitbrain writes that file atomically, so another program changed it.
     """
     content = (folder / "run.json").read_bytes()
     # run.json is decoded twice. Decoding with the schema checks the types, but drops the fields that the schema lacks.
