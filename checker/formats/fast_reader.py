@@ -51,7 +51,10 @@ class FastPathError(Exception):
 
 
 class FastEvent(msgspec.Struct, gc=False, forbid_unknown_fields=True):
-    """An event with the standard fields. UNSET marks a missing field where missing and null have different meanings."""
+    """An event with the standard fields.
+
+    For some fields, it matters whether the field is absent or null. Those fields are UNSET when they are absent.
+    """
 
     type: str
     process: int | str
@@ -66,8 +69,8 @@ class FastEvent(msgspec.Struct, gc=False, forbid_unknown_fields=True):
     node: str | UnsetType | None = UNSET
     op: str | None = None
     workload: str | None = None
-    # The event's non-standard fields. This attribute is set by our code after decoding. It has an unlikely JSON name so
-    # that a real field called "extra" is not decoded into it.
+    # The event's non-standard fields. `jsonl.convert_to_fast_reader_event` sets this attribute after decoding. The
+    # attribute has an unlikely JSON name so that a real field called "extra" is not decoded into it.
     extra: dict[str, Any] | None = msgspec.field(default=None, name="extra fields of the event")
 
 
@@ -94,8 +97,8 @@ class FastHistoryBuilder:
         self._last_index = -1
         self._open_rows: dict[int, int] = {}  # The row of each process's pending operation.
         self._skipped = IgnoredTally()
-        # True if a `fail` or `info` event has a list as its value that differs from its invocation's value. The list
-        # may be a [key value] pair, which this fast reader cannot split in such an event.
+        # True if a failed or indeterminate operation completed with a list that differs from its argument. If the
+        # history turns out to use [key value] pairs, only the slower general reader can split that list.
         self._has_differing_list_value = False
 
     def add_events(self, events: Sequence[FastEvent], lines: Iterable[int]) -> None:

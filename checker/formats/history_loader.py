@@ -402,10 +402,11 @@ def _normalize_event(raw_event: Mapping[Any, Any]) -> dict[str, Any]:
 
 
 def _assign_missing_processes(events: Iterator[tuple[int, dict[str, Any]]]) -> Iterator[tuple[int, dict[str, Any]]]:
-    """Gives each operation a separate process if the history has transactions without processes, as Elle's examples do.
+    """Adds process IDs to a transaction history that has none, such as Elle's examples.
 
-    In such a history, a completion belongs to the preceding invocation. The clients are unknown, so the checker must
-    not assume that any two operations come from the same client. The first event decides whether this applies.
+    Each operation gets a new process ID, because nothing shows that any two operations come from the same client. A
+    completion gets the ID of the invocation just before it. If the first event has a process ID or is not a
+    transaction, nothing is changed.
     """
     process = 0
     lacks_processes: bool | None = None

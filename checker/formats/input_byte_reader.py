@@ -134,7 +134,7 @@ class Source:
                 yield chunk
 
     def _read_text_chunks(self) -> Iterator[bytes]:
-        """Yields the chunks, and raises `HistoryError` as soon as a line exceeds the limit."""
+        """Yields the file's bytes in chunks. Raises `HistoryError` as soon as a line exceeds `MAX_LINE_BYTES`."""
         line_bytes = 0
         for number, chunk in enumerate(self._read_chunks()):
             line_end = b"\n"

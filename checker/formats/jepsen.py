@@ -150,15 +150,15 @@ def _symbols_to_json(text: str) -> str:
     """Translates a match of `_SYMBOLS` to JSON. For example, `, :type :ok` becomes `,"type":"ok"`."""
     symbols = text.strip("{, ").split(" ")
     if text[0] not in "{,":
-        # The text has no leading brace or comma, so it contains only values. A field name would have one, as `:f` and
-        # `:value` do in `{:f :read, :value nil}`.
+        # In an event such as `{:f :read, :value nil}`, every field name comes after a brace or a comma. This text
+        # starts with neither, so it holds only values.
         json_values = ",".join(_JSON_CONSTANTS.get(symbol, f'"{symbol}"') for symbol in symbols)
         if text[-1] == " ":
             json_values += ","
         return json_values
     if not symbols[0].startswith(":"):
-        # This symbol has no leading colon, so it is not a field name. It is a list item after a comma, as in `[1,
-        # nil]`.
+        # Field names start with a colon, and this symbol does not. So it is an item of a list, such as `nil` in the
+        # list `[1, nil]`.
         return text.replace(" ", "")
     field_name = symbols[0][1:]
     values = symbols[1:]
@@ -186,7 +186,8 @@ _KV_LOG_MAX_LINE_BYTES = 4096
 def write_edn(history: History, file: BinaryIO) -> list[str]:
     """Writes the history as EDN with one event per line, as Jepsen's tools expect.
 
-    Keys are written inside the values, as [key value] pairs, unless the reader would then misread the file.
+    Keys are written as Jepsen's [key value] pairs if Splitbrain would recognize the pairs when it loads the file.
+    Otherwise each key is written in a separate `:key` field.
     """
     keys_as_pairs = can_write_as_key_value_pairs(history)
     field_order = dict.fromkeys(("index", "time", "type", "process", "f", "key", "value"))
@@ -343,10 +344,12 @@ def _parse_event_line(match: re.Match[str], number: int, *, is_last: bool) -> di
 
 
 def _split_event_fields(text: str) -> tuple[str, str, Any, str | None]:
-    """Returns an event's type, function, value and error. Raises `ValueError` or `EdnError` if the text is malformed.
+    """Splits the text of a logged event into its type, function, value and error message.
 
-    Jepsen separates the fields with tabs, which never occur inside a value. If the tabs were converted to spaces, the
-    error is the text after the value.
+    Jepsen separates the fields with tabs, which never occur inside a value. Some logs have spaces instead. In those,
+    any text after the value is taken as the error message.
+
+    Raises `ValueError` or `EdnError` if the text is malformed.
     """
     has_tabs = text.count("\t") > 1
     if has_tabs:
@@ -371,8 +374,9 @@ def write_history_txt(history: History, file: BinaryIO) -> list[str]:
 def write_jepsen_log(history: History, file: BinaryIO) -> list[str]:
     """Writes a Jepsen log, and returns messages about the information that is lost.
 
-    A register history is adapted for Porcupine's tests, which read such logs. Those tests understand only one kind of
-    failure: a cas that found a different value. So all other failed operations are omitted.
+    A register history is adapted for Porcupine's tests, which read such logs. Those tests assume that a failed cas
+    found a different value, and would treat any other failed operation as still pending. So the only failures written
+    are those of a cas that reported the value it found.
     """
     prefix = "INFO  jepsen.util - "
     register = Register()

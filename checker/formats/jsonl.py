@@ -93,7 +93,7 @@ def decode_json_lines_block(block: bytes, line_count: int) -> list[FastEvent]:
 
 
 def _decode_lines(block: bytes) -> Sequence[FastEvent]:
-    """Decodes a block with the fastest decoder that accepts all of its fields."""
+    """Decodes JSON lines into events. Tries the fastest decoder first, and slower ones if there are unusual fields."""
     for decoder in _EVENT_DECODERS:
         with suppress(msgspec.ValidationError):
             return decoder.decode_lines(block)

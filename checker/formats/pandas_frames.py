@@ -63,11 +63,16 @@ def from_frame(frame: Any) -> History:
 
     Three layouts are accepted:
 
-    - One row per operation, in any order, with the columns of `to_frame`. `process`, `f` and `type` are required, and
-      so is one way to order the events: `invoked` and `returned` as distinct positions, or `invoke_time` and
-      `return_time` as closed intervals. An operation without a return is indeterminate (`info`).
+    - One row per operation, in any order, with the columns of `to_frame`.
     - One row per event, as in the `history.parquet` of a run.
     - Any other table whose column names `tabular.infer_column_roles` recognizes.
+
+    The first layout needs the columns `process`, `f` and `type`. It also needs one of these pairs of columns:
+
+    - `invoked` and `returned`: event numbers, which must all be different.
+    - `invoke_time` and `return_time`: times. If one operation ends exactly when another begins, they overlap.
+
+    An operation that has no return is indeterminate (`info`).
     """
     names = set(map(str, frame.columns))
     if names >= _EVENT_TABLE_COLUMNS:

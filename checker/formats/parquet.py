@@ -66,7 +66,7 @@ def _null_sentinel(column_name: str) -> int:
 
 
 def _encode_processes(columns: Columns) -> Any:
-    """Returns an integer column, or a column of EDN text if any process has a name."""
+    """Returns the process IDs as a Parquet column: integers if all IDs are numbers, and otherwise EDN strings."""
     import pyarrow as pa
 
     if np.all(columns.process > NAMED_PROCESS_BASE):

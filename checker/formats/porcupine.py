@@ -175,10 +175,13 @@ _VERSIONED_OUTCOMES = {"OK": OK, "ErrVersion": FAIL, "ErrNoKey": FAIL, "ErrMaybe
 
 
 def load(source: Source) -> History:
-    """Reads an HTML page or its JSON data. Raises `HistoryError`.
+    """Reads a history from a Porcupine visualization, given as HTML or JSON. Raises `HistoryError` if it cannot.
 
-    Operations are restored from the metadata if Splitbrain wrote the file, and otherwise parsed from descriptions such
-    as `put('x') -> ok`. If there are several partitions, each becomes a key. Intervals are closed, as in Porcupine.
+    If Splitbrain wrote the file, the operations are restored from its metadata. Otherwise they are parsed from labels
+    such as `put('x') -> ok`.
+
+    Porcupine may have split the history into independent partitions. Each partition then becomes one key. As in
+    Porcupine, two operations overlap if one ends exactly when the other begins.
     """
     data = b"".join(source.blocks())
     if embedded_data := _EMBEDDED_DATA.search(data):
@@ -301,9 +304,9 @@ def _parse_call(f: str, arguments: list[Any], key: Any) -> Op:
 
 
 def _with_tuple_response(op: Op, response: list[Any], description: str) -> Op:
-    """Fills in an operation from a versioned key-value server's response, such as (value, version, "OK").
+    """Returns a copy of `op` with the outcome and result taken from a response such as (value, version, "OK").
 
-    Raises `HistoryError` for any other tuple.
+    Key-value servers with versions send such responses. Raises `HistoryError` for any other tuple.
     """
     match op.f, op.value, response:
         case "put", [value, version], [str(status)] if status in _VERSIONED_OUTCOMES and str(version).isdecimal():

@@ -85,8 +85,8 @@ def unwrap_jepsen_independent_transaction(value: Any) -> Any:
 
     The outer key becomes part of each step's key: [7 [[:r 0 nil]]] becomes [[:r [7 0] nil]].
 
-    This does not change the verdict, because no transaction uses two outer keys. The whole history is therefore
-    strictly serializable if the part for each outer key is.
+    Transactions with different outer keys then share no data. So checking them all together for strict serializability
+    gives the same verdict as checking each outer key separately.
     """
     if not (isinstance(value, list) and len(value) == 2 and isinstance(value[1], list) and value[1]):
         return value
@@ -99,8 +99,9 @@ def unwrap_jepsen_independent_transaction(value: Any) -> Any:
 def pair_invocations_with_completions(events: NumberedEvents) -> History:
     """Pairs invocations with completions and returns the history. Raises `HistoryError` if the events do not pair up.
 
-    A history may also have only completions, as hand-written examples often do. Its start times are then unknown, so
-    all operations are treated as concurrent. Transaction checks still use the order of each process's operations.
+    If the first event is a completion, all events must be completions, as is common in hand-written examples. The start
+    times are then unknown, so all operations are treated as concurrent. Transaction checks still use the order of each
+    process's operations.
     """
     for line, first_event in events:
         if get_event_process(first_event) != NEMESIS:
@@ -152,8 +153,8 @@ def _insert_invocations(completions: NumberedEvents) -> NumberedEvents:
 def _reject_ambiguous_pairs(operations: list[Op]) -> None:
     """Raises `HistoryError` if a history has no invocations and all its values are two-element lists.
 
-    Such a list could be a [key value] pair or a plain value. The checker normally decides by whether reads are invoked
-    with [key nil], which it cannot do without invocations.
+    For example, a read of [1 2] could mean that key 1 holds 2, or that a single register holds the list [1 2]. Only the
+    read's invocation would show which: it is [1 nil] in the first case.
     """
     successful = [op for op in operations if op.type == OK and op.key is None and not is_transaction(op.value)]
     if any(op.f == "read" for op in successful) and all(is_two_element_list(op.value) for op in successful):

@@ -76,8 +76,8 @@ def _sort_events(columns: Columns) -> tuple[Integers, npt.NDArray[np.bool_]]:
 def _rows_with_info_event(columns: Columns) -> Integers:
     """Returns the row numbers of the operations that ended with an `info` event, in the order of those events.
 
-    The history does not store `info` events. An indeterminate operation had one if it has a return time, a return
-    index, an error or a result.
+    An indeterminate operation either ended with an `info` event or never ended at all. The two cases are told apart by
+    data that only a completion provides: a return time, a return index, an error or a result.
     """
     has_completion_data = (
         (columns.return_index != UNKNOWN)
@@ -94,8 +94,9 @@ def _rows_with_info_event(columns: Columns) -> Integers:
 def _info_event_positions(columns: Columns, rows: Integers) -> Integers:
     """Chooses where each `info` event goes in the event order, because the history does not store that.
 
-    Any place after the operation's invocation is correct. Gaps in the event numbering are used first, because the
-    `info` events of the original file left those gaps. Events that do not fit into a gap go at the end.
+    Any place after the operation's invocation is correct. Unused event numbers are tried first. For example, if the
+    other events are numbered 0, 1 and 3, then an `info` event probably was number 2. Any remaining `info` events go at
+    the end.
     """
     used = np.concatenate([columns.invoked, columns.returned[columns.returned < NEVER]])
     end = int(used.max(initial=-1)) + 1

@@ -42,8 +42,8 @@ class Interpretation(NamedTuple):
     # valid only under a lenient interpretation, the user has to choose. Accepting it could hide a violation, and
     # rejecting it could blame a correct store.
     is_fallback: bool = False
-    # A simpler form of this interpretation that ignores versions or the results of updates, so the fast algorithms can
-    # check it. Ignoring them only makes the check more lenient, so a violation found this way is real.
+    # The same check, but ignoring version numbers or what updates returned, so that the fast algorithms can run it. It
+    # accepts more histories than the full check, so any violation that it finds is real.
     relaxed: Interpretation | None = None
 
 

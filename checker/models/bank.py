@@ -101,9 +101,9 @@ class Bank(Model):
             return self._total or 0, "the initial balances have"
         first = reads[0]
         counts = Counter(map(_sum_read_balances, reads))
-        # If no other read agrees with the first read, the first read may be the wrong one. Use the most common total
-        # instead if the first read lacks accounts or may have seen half a transfer. The history is invalid either way,
-        # so this only decides which read is blamed.
+        # If no other read has the same total as the first read, the first read may be the faulty one. For example, it
+        # may lack accounts, or may have seen half a transfer. In that case, expect the total that most reads have. This
+        # only changes which read is blamed, because the history is invalid either way.
         if counts.pop(_sum_read_balances(first)) == 1 and counts:
             usual_total, count = counts.most_common(1)[0]
             lacks_accounts = len(first.result) < max(len(op.result) for op in reads)
@@ -175,8 +175,8 @@ class Bank(Model):
         for account, change, lowest_change in state.accounts:
             if account not in balances:
                 return None
-            # An account that may not be overdrawn still holds whatever it has gained since its lowest point. For
-            # example, if it sent 5 and then received 8, it must now hold at least 8.
+            # If overdrafts are forbidden, the balance was at least 0 even at its lowest point. For example, an account
+            # that sent 5 and then received 8 must now hold at least 8.
             if not self.negative_balances and balances[account] < change - lowest_change:
                 return None
         if self._total not in (None, sum(balances.values())):
@@ -184,10 +184,10 @@ class Bank(Model):
         return _make_balances_state(balances)
 
     def _step_transfer_before_read(self, state: _UnknownBalances, op: Op) -> State | None:
-        """Applies a transfer before the first read, while the balances are still unknown.
+        """Applies a transfer while the balances are still unknown. Returns None if the transfer is impossible.
 
-        If overdrafts are forbidden, an account that has sent 5 and received nothing must have started with at least 5.
-        The transfer is illegal if all accounts together would have needed more money than the bank's total.
+        For example, suppose that the bank holds 10 in total and forbids overdrafts. If accounts A and B have received
+        nothing, they cannot both send 6, because together they would have needed 12.
         """
         source, target, amount = _parse_transfer(op.value)
         source = _account_name(source)

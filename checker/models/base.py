@@ -36,7 +36,7 @@ NO_STATE = -1
 
 
 class Start(enum.Enum):
-    """The marker for an unknown initial value. With it, a history is valid if some initial value explains it."""
+    """Marks an initial value as unknown. The checker then accepts any initial value that makes the history valid."""
 
     UNKNOWN = "unknown"
 
@@ -82,8 +82,9 @@ class ModelError(ValueError):
 class Model:
     """A sequential specification: defines which responses a single correct machine can give.
 
-    The method `step` applies one operation to a state. It may use the operation's `f`, `value`, `type` and `result`. If
-    it needs anything else, such as the process ID, the method `identity` must return that data.
+    The method `step` applies one operation to a state. The checker assumes that two operations behave alike if they
+    have the same `f`, `value`, `type` and `result`. If `step` also depends on other data, such as the process ID,
+    override `identity` to return that data.
 
     An operation of type `info` has no result and may not have happened. `step` should treat it as if it did happen.
     """
@@ -147,12 +148,13 @@ class Model:
         return None
 
     def assignment(self, columns: Columns) -> Assignment | None:
-        """Does the work of the method `effect` for many operations at once, which is faster.
+        """Returns arrays with the state that each operation needs to find and the state that it leaves behind.
 
-        Returns None if `effect` would return None for any of the operations.
+        This is an optional, faster way to call `effect` on every operation. Returns None if `effect` would return None
+        for any of them.
 
-        If a subclass overrides `effect` or `observes`, the checker stops using the inherited `assignment`, which may no
-        longer match. Override `assignment` as well to keep the speedup.
+        A subclass that overrides `effect` or `observes` should override this method too. The checker does not call the
+        inherited version, because its results could be wrong for the subclass.
         """
         return None
 
@@ -186,15 +188,17 @@ class Model:
         return self
 
     def prepared(self, history: History) -> Model:
-        """Returns the model to use for this history. Override it if `partition` needs to know all operations."""
+        """Lets the model look at the whole history before the check starts, and returns the model to check with.
+
+        For example, a transaction model uses this to work out which keys can be checked separately (see `partition`).
+        """
         return self
 
     def unfolded(self, op: Op, operations: Sequence[Op]) -> Sequence[Op] | None:
-        """Expands a composite operation, such as the drain of a queue, into a sequence of simple operations.
+        """Splits an operation into a sequence of simpler ones. For example, draining a queue becomes several dequeues.
 
-        Returns None if the operation is not composite.
-
-        `operations` is the whole history, with aliases resolved.
+        Returns None if the operation needs no splitting. `operations` is the whole history, with its functions already
+        renamed to this model's names.
         """
         return None
 

@@ -134,8 +134,8 @@ _ALTERNATIVES = {
     "stack": ("queue", "unordered-queue"),
     "mutex": ("reentrant-lock", "semaphore"),
     "rw-register": ("long-fork",),
-    # An acquire that returns a number suggests a fencing lock. But the number may just identify a lease of a plain
-    # lock.
+    # If acquires return numbers, the checker guesses that they are fencing tokens. But they could also be the lease IDs
+    # of a plain lock, so that model is an alternative.
     "fencing-lock": ("owner-lock",),
     "comments": ("cas-register",),
 }
@@ -156,8 +156,8 @@ def find_models_supporting_functions(functions: Collection[str]) -> list[str]:
     names = [name for name, model in models.items() if (model.functions | model.unfolds).issuperset(functions)]
     if not names:
         names = [name for name in models if _accepted_functions(name).issuperset(functions)]
-    # Prefer models that check each key separately. Otherwise a transaction model could be chosen for plain reads and
-    # writes.
+    # Prefer models that check each key separately. Transaction models also have functions named read and write, but
+    # they would mistake plain values for transactions.
     names = [name for name in names if not needs_whole_history(MODELS[name])] or names
     return [name for name in names if name not in _SECONDARY_MODELS] or names
 
@@ -192,7 +192,8 @@ def infer_model_name(history: History) -> str:
         if _accepts_history(name, history) and make_model(name).suits(history):
             return name
     if len(suitable) == 1:
-        # This model cannot handle some operation. Return it anyway, so that the check reports which one.
+        # The only suitable model rejects some operation as malformed. Choose that model anyway, so that the check tells
+        # the user which operation is the problem.
         return suitable[0]
     raise ModelError(
         f"model {candidates[0]} knows the functions of this history ({function_list}), "

@@ -40,8 +40,9 @@ also see all rows that were acknowledged before that row's write began.
         If row A was acknowledged before the write of row B began, a read that sees B must also see A.
         """
         writes = [op for op in operations if op.f == "write" and op.type != FAIL]
-        # If a row was written several times, assume that the first write made it visible. This is the most lenient
-        # choice, because a read that sees the row then only has to see the rows acknowledged before that first write.
+        # If a row was written several times, it is unknown which write made it visible. Assume the first write, because
+        # that cannot cause a false alarm. The earlier a row was written, the fewer other rows must be visible before
+        # it.
         first_writes: dict[Hashable, Op] = {}
         for op in writes:
             first_writes.setdefault(freeze(op.value), op)
@@ -58,8 +59,8 @@ also see all rows that were acknowledged before that row's write began.
                 return make_invalid_read_anomaly("unexpected", error, read)
             if not new_rows:
                 continue
-            # It is enough to check the newest row that the read saw, meaning the row whose write began last. Any row
-            # that was acknowledged before an older write began was also acknowledged before this one began.
+            # The read must contain every row that was acknowledged before the write of any of its rows began. The write
+            # that began last demands the most rows, so checking that one write is enough.
             latest = max((first_writes[row] for row in new_rows), key=lambda write: write.invoked)
             if latest.invoked > (read.returned or 0):
                 error = f"holds {text_formatting.format_value(latest.value)}, whose write began only later"
@@ -80,8 +81,10 @@ class Sequential(InvariantModel):
     """CockroachDB's sequential workload: write k inserts the rows of key k in order, and read k reads them in reverse \
 order.
 
-    Each row is accessed in a separate transaction. Once a read has seen a row, it must also find the rows that were
-    inserted earlier, which it reads later. A read returns [key, rows] or just the rows, with nil for a missing row.
+    For example, a write inserts the rows A, B and C, and a read looks for C, B and A. If the read finds B, it must also
+    find A. Each row is accessed in a separate transaction.
+
+    A read returns [key, rows] or just the rows, with nil for a missing row.
     """
 
     name = "sequential"
@@ -105,9 +108,9 @@ order.
         return KeyAnalysis()
 
     def suits(self, history: History) -> bool:
-        """Returns whether the history looks like the "sequential" workload.
+        """Returns whether this model is a good guess for the history.
 
-        It does if the first successful read returned [key, rows] for the key that it requested.
+        The answer is yes if the first successful read returned a pair: the requested key and a list of rows.
         """
         for op in history:
             if op.f == "read" and op.type == OK:
@@ -137,7 +140,8 @@ class Monotonic(RegisterTransactions):
     """TiDB's monotonic workload: inc increments one key, and read returns several keys. All clients must see the \
 increments in the same order.
 
-    A result is a map of keys to numbers. An inc returns the new number. An empty map carries no information.
+    Both operations return a map of keys to numbers. For example, an inc that raises x to 3 returns {x: 3}. An empty map
+    carries no information.
     """
 
     name = "monotonic"

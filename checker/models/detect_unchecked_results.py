@@ -21,7 +21,8 @@ _PROBED_OPERATIONS = 256
 def find_unused_results(history: History, model: Model, meter: BudgetMeter) -> list[Ignored]:
     """Returns notes that tell the user which operation results and errors a user-defined model did not check."""
     if type(model).step is Model.step:
-        # The test below passes fake results to `step`. This model does not define `step`, so it cannot be tested.
+        # Ignored results are detected by calling `step` with fake results. That is impossible if the model has no
+        # `step`.
         return []
     ignored = []
     for f in sorted(_functions_that_ignore_results(history, model, meter)):
@@ -76,7 +77,7 @@ def _functions_that_ignore_results(history: History, model: Model, meter: Budget
 
 
 def _depends_on_result(model: Model, state: State, op: Op, after: State | None) -> bool:
-    # Call `step` with fake results and see whether it notices. The fakes include null, false, true and a string.
+    # Replace the operation's result with fake ones. If `step` then behaves differently, it must be checking the result.
     other_results: Sequence[object] = (None, False, True, "\0 a result that no store returns")
     try:
         return any(model.step(state, msgspec.structs.replace(op, result=other)) != after for other in other_results)

@@ -212,7 +212,8 @@ class _NarrowedEtcd(EtcdModel):
 
     etcd creates each revision only once, so the revisions in a history's responses give two rules:
 
-    - If an acknowledged update created revision 5, then a timed-out update cannot have created revision 5.
+    - If an acknowledged update created revision 5, then an update with an unknown outcome cannot have created revision
+      5.
     - If a read shows that x was set to "a" at revision 5, then the update that creates revision 5 must set x to "a".
 
     To save memory, the model also keeps an old revision's contents only if some request reads that revision.
@@ -395,7 +396,11 @@ def to_register_operations(op: Op, model_name: str) -> list[Op] | None:
 
 
 def _require_single_step(op: Op, model_name: str) -> Any:
-    """Returns the only step of a transaction. Raises `HistoryError` if a register cannot express the request."""
+    """Returns the single put, delete or read inside an etcd transaction.
+
+    Raises `HistoryError` if the request is too complex for a register model, for example if it has several steps or
+    uses a lease.
+    """
     steps: Sequence[Any] = []
     if op.f != REVOKE:
         steps = op.value.get("OperationsOnSuccess") or []
@@ -420,7 +425,7 @@ def _to_register_read(op: Op, request: Mapping[str, Any], response: Mapping[str,
 
 
 def _to_register_value(recorded: Mapping[str, Any]) -> Any:
-    """Returns a recorded value, or its hash if only the hash was recorded."""
+    """Returns the value from one of etcd's test records. A long value is recorded only as a hash, which is returned."""
     if recorded.get("Hash"):
         return {"Hash": recorded["Hash"]}
     return recorded.get("Value", "")

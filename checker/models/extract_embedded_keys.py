@@ -1,6 +1,6 @@
 """Handles histories that record the key as part of an operation's value, instead of in a separate field.
 
-For example, a write with the value ["x", 5] writes 5 to the key "x". A read of that key has the value "x" or ["x",
+For example, a write with the value ["x", 5] writes 5 to the key "x". A read of that key is invoked with "x" or ["x",
 nil].
 """
 
@@ -48,8 +48,8 @@ def split_keys_from_values(history: History) -> History:
 def _are_pairs_plain_values(lookups: Sequence[Op], updates: Sequence[Op]) -> bool:
     """Returns whether a written list such as ["x", 5] is itself the stored value, and not the key "x" with the value 5.
 
-    Two things must hold. Every list that a read returned must have been written as a whole. And at least one returned
-    list must not start with the read's argument, as when a read of "y" returns ["x", 5].
+    The evidence is a read such as read("y") that returns ["x", 5]. If "x" were a key, the read would have returned the
+    wrong key. In addition, every list that was read must also have been written.
     """
     written = {freeze(op.value) for op in updates}
     responses: set[tuple[Hashable, Any]] = {
@@ -83,9 +83,10 @@ def require_keys_on_reads(history: History, model: Model) -> None:
 def reject_keys_passed_as_read_arguments(history: History, model: Model) -> None:
     """Raises `HistoryError` if reads seem to name different keys, although the history has no `key` field.
 
-    For example, reads ask for "x" and "y", but neither is ever written or returned as a value. The checker then treats
-    all keys as one register, which can make a correct history look invalid. So this test runs before an "invalid"
-    verdict is reported.
+    For example, a history has read("x") and read("y"), and "x" and "y" never occur as values. They are then probably
+    keys. The checker has treated all keys as one register, which can make a correct history look invalid.
+
+    Call this before reporting that a history is invalid.
     """
     first_read = next((op for op in history if op.f in _READS), None)
     if not is_builtin_model(model) or first_read is None or first_read.value is None:
@@ -151,7 +152,7 @@ def _split_key(op: Op) -> Op:
 
 
 def _strip_key(items: Sequence[Any]) -> Any:
-    """Returns the value of [key, value], or the two arguments of a cas from [key, expected, new]."""
+    """Removes the key from a list: [key, value] becomes value, and [key, expected, new] becomes [expected, new]."""
     if len(items) == 2:
         return items[1]
     return items[1:]

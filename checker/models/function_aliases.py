@@ -16,8 +16,9 @@ def normalize_history_functions(history: History, model: Model) -> History:
     """Renames the history's functions to the model's names, and splits composite operations into simple ones.
 
     For example, the drain of a queue becomes a series of dequeues. If the drain ran alone, the dequeues keep their
-    order. If other operations ran at the same time, the dequeues are treated as concurrent with each other. That is a
-    weaker check, so the returned history then carries a warning.
+    order. If other operations began or ended during the drain, it is unknown which dequeues came before those events.
+    The dequeues are then treated as concurrent with each other. That is a weaker check, so the returned history then
+    carries a warning.
 
     Returns the same history object if there is nothing to change.
     """
@@ -36,7 +37,7 @@ def normalize_history_functions(history: History, model: Model) -> History:
 def normalize_function_name(function_name: str, model: Model | None) -> str:
     """Returns the model's spelling of a function name, ignoring case. For example, `PUT` becomes `put`.
 
-    A name that the model does not know is returned in lowercase.
+    A name that the model does not know is returned in lowercase. The table reader ignores case too.
     """
     if model is None:
         return function_name.casefold()
@@ -64,7 +65,7 @@ def resolve_function_alias(op: Op, model: Model) -> Op:
 
 
 def _expand_composite_operation(op: Op, operations: Sequence[Op], model: Model) -> list[Op] | None:
-    """Returns the parts of a composite operation, or None for an ordinary operation."""
+    """Splits an operation such as a queue's drain into simple ones. Returns None if it needs no splitting."""
     if op.f in model.functions:
         return None
     parts = model.unfolded(op, operations)
@@ -74,7 +75,10 @@ def _expand_composite_operation(op: Op, operations: Sequence[Op], model: Model) 
 
 
 def _build_expanded_history(operations: Sequence[Op], expansions: Sequence[Sequence[Op] | None]) -> History:
-    """Replaces composite operations by their parts. Event positions are scaled up to make room for the parts."""
+    """Builds a history in which operations such as a queue's drain are replaced by their parts, such as dequeues.
+
+    The events are renumbered with gaps between them, to make room for the new events.
+    """
     scale = 2 * max(len(parts) for parts in expansions if parts is not None) + 2
     positions = {op.invoked for op in operations} | {op.returned for op in operations if op.returned is not None}
     next_position = dict(pairwise(sorted(positions)))
@@ -92,8 +96,7 @@ def _build_expanded_history(operations: Sequence[Op], expansions: Sequence[Seque
                 f"the {op.f} of process {op.process} ran concurrently with others, "
                 "so the order of its parts was not used"
             )
-        # An operation such as a drain is split into several dequeues here. Each must be invoked at a different position
-        # in the event order, because the checker uses that position to identify an operation.
+        # Give each part a different invocation number, because the checker uses that number as the operation's ID.
         for index, part in enumerate(parts):
             if ran_alone:
                 expanded.append(_reposition_sub_operation(part, op, start + 2 * index, start + 2 * index + 1))

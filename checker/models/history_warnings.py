@@ -54,7 +54,10 @@ def collect_type_mismatch_warnings(history: History) -> list[str]:
 
 
 def _iter_field(history: History, name: str) -> Iterator[Any]:
-    """Yields each distinct key, value or result at least once. For a columnar history, no `Op` objects are created."""
+    """Yields the contents of one field (key, value or result) across the history. Duplicates may be left out.
+
+    If the history is stored as columns, this reads the column directly instead of creating `Op` objects.
+    """
     if isinstance(history.operations, ColumnarOperations):
         columns = history.columns
         codes = np.flatnonzero(np.bincount(getattr(columns, name))).tolist()

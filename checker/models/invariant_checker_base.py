@@ -1,7 +1,8 @@
 """Base class for models that check invariants of the responses, as Jepsen's workloads do, instead of linearizability.
 
 Such a model looks at all operations of a key together, and reports anomalies such as a lost element. A forbidden
-anomaly makes the history invalid. An allowed anomaly only causes a warning.
+anomaly makes the history invalid. An allowed anomaly only causes a warning, which names the option that would forbid
+it.
 """
 
 from __future__ import annotations
@@ -57,8 +58,8 @@ def make_invalid_read_anomaly(kind: str, error: str, *operations: Op) -> KeyAnal
 class InvariantModel(BuiltInModel):
     """Base class for models that look for anomalies in each key's operations, instead of searching for an order.
 
-    A subclass that defines `step` can also accept the option `linearizable`. With that option, the history is checked
-    for linearizability instead.
+    A subclass may also offer a full linearizability check, through the option `linearizable`. It must then define the
+    method `step`, which that check uses to apply an operation to a state.
     """
 
     algorithm = "answers"
@@ -67,7 +68,8 @@ class InvariantModel(BuiltInModel):
     def __init__(self, init: Any = None, name: str = "", *, linearizable: bool = False) -> None:
         super().__init__(init, name)
         self.linearizable = linearizable
-        # These two flags describe the anomaly check, so turn them off when linearizability is checked instead.
+        # A check of invariants may accept any initial value (`any_start`), and may let later events make an invalid
+        # prefix valid (`waits`). The linearizability check does neither, so turn both flags off for it.
         self.waits &= not linearizable
         self.any_start &= not linearizable
 

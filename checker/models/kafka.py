@@ -8,7 +8,7 @@ Each message is sent only once. An operation is a list of sends and polls:
 The anomalies have Jepsen's names:
 
 - inconsistent-offsets: two messages of a key have the same offset.
-- duplicate: one message has two offsets.
+- duplicate: one message has two offsets in the same key.
 - unexpected: a polled message was never sent.
 - G1a: a polled message comes from a send that failed.
 - lost-write: polls went past a committed message without returning it, or a poll of the whole log lacks it.
@@ -143,8 +143,9 @@ def _get_completed_micro_operations(op: Op) -> Any:
 
 def _to_micro_operations(op: Op, payload: Any) -> Any:
     """Converts the value or result of `op` to a list of micro-operations, such as `[["send", key, message]]`."""
-    # An operation with its own key field is a single send or poll. It records just the message, or just the polled
-    # [offset, message] pairs.
+    # In Jepsen's format, an operation is already a list of sends and polls. The other format has one send or poll per
+    # operation, with a `key` field. Its payload is just the message or the polled [offset, message] pairs, so wrap it
+    # in a list.
     if op.key is None or op.f not in {"send", "poll"}:
         return payload
     if op.f == "send":
@@ -172,6 +173,8 @@ def _parse_transactions(operations: Iterable[Op]) -> list[_KafkaTransaction]:
     polled_ids = _message_ids(message for op, _, polled in parsed if op.type == OK for message in polled)
     transactions = []
     for op, sent, polled in parsed:
+        # A transaction commits all of its sends or none. So an indeterminate operation committed if a successful poll
+        # returned any of its messages.
         is_committed = op.type == OK or (op.type == INFO and not polled_ids.isdisjoint(_message_ids(sent)))
         transactions.append(_KafkaTransaction(op, sent, polled, is_committed))
     return transactions
@@ -298,15 +301,16 @@ class _PollIndex:
 
     def __init__(self, transactions: Sequence[_KafkaTransaction], logs: _LogIndex) -> None:
         self.polled: set[_MessageId] = set()
-        # For each key, the last successful poll that first moved to a given offset (a seek) and then read to the end.
-        # Such a poll counts as a read of the whole log, so a message that it lacks may be lost.
+        # For each key, the last successful poll that began with a seek. Such a poll returns everything from the given
+        # offset on. The check treats it as a read of the whole log, so a message that it lacks may be lost.
         self.last_full_polls = {
             format_value_as_untyped_text(op.key): op
             for op, *_ in transactions
             if _is_seeking_poll(op) and op.type == OK
         }
-        # The messages known to be still in the log at the end. These are the messages returned by a poll that read the
-        # whole log, or by any poll that began after the last whole-log poll.
+        # The messages that count as still being in the log at the end of the test. A message counts if a poll of the
+        # whole log returned it. It also counts if an ordinary poll returned it after the last poll of the whole log
+        # began.
         self.survivors: set[_MessageId] = set()
         # Maps each key to a pair: the highest offset that was successfully polled, and the operation that polled it.
         self.highest_offsets: dict[str, tuple[int, Op]] = {}
@@ -376,8 +380,8 @@ def _find_order_anomalies(
     operations: Sequence[Op], transactions: Sequence[_KafkaTransaction], logs: _LogIndex
 ) -> Iterator[KeyAnomaly]:
     """Checks that each process sends and polls a key at increasing offsets, and that its polls skip no message."""
-    # A consumer that subscribes shares keys with other consumers, and Kafka can reassign the keys at any time. Polls
-    # may then legally skip messages or go backwards.
+    # If consumers use `subscribe`, Kafka may move a partition from one consumer to another at any time (a rebalance).
+    # Polls may then legally skip messages or go backwards.
     may_rebalance = any(op.f == "subscribe" for op in operations)
     successful = {transaction.op.invoked: transaction for transaction in transactions if transaction.op.type == OK}
     # For each process, the last message that it sent and the last that it polled on each key, with their operations.
@@ -385,8 +389,8 @@ def _find_order_anomalies(
     timed_out: set[int | str] = set()
     for op in operations:
         if op.process in timed_out:
-            # This process's previous operation timed out. It may have polled further or sent messages at any later
-            # time, so forget the process's last offsets instead of comparing the next ones with them.
+            # The previous operation of this process timed out, and may have polled or sent messages at any later time.
+            # The offsets recorded for the process are therefore unreliable, so forget them.
             timed_out.remove(op.process)
             latest_by_process.pop(op.process, None)
         if op.returned is None:
@@ -452,6 +456,8 @@ def _find_cycles(transactions: Sequence[_KafkaTransaction], meter: BudgetMeter) 
     G1c-realtime, an operation completed before an operation that it depends on had even begun. A depends on B if A
     polled a message from B, directly or through a chain of operations.
     """
+    # Each operation takes effect at one moment between its invocation and its completion. So it is enough to compute
+    # the earliest possible moment of each operation, and to check that the operation had not completed by then.
     dependencies = _write_read_dependencies(transactions)
     sorter = TopologicalSorter(dependencies)
     cycle: Sequence[int] = ()
@@ -459,8 +465,9 @@ def _find_cycles(transactions: Sequence[_KafkaTransaction], meter: BudgetMeter) 
         sorter.prepare()
     except CycleError as error:
         cycle = error.args[1][:0:-1]  # The slice reverses the cycle and drops its repeated first node.
-    # A transaction cannot take effect before it was invoked, or before the senders of the messages that it polled. This
-    # maps each transaction to the earliest possible time, and to the transaction whose invocation sets that time.
+    # Maps each transaction to (time, cause). The time is the earliest moment at which the transaction can take effect.
+    # That is after its own invocation, and after the sends of all messages that it polled. The cause is the transaction
+    # that was invoked at that time.
     earliest: dict[int, tuple[int, int]] = {}
     # Visit each transaction after all transactions that it depends on. The loop never reaches a transaction that is in
     # a cycle or depends on one.
@@ -478,8 +485,8 @@ def _find_cycles(transactions: Sequence[_KafkaTransaction], meter: BudgetMeter) 
                 f"that process {cause.process} began only {text_formatting.format_invocation_time(cause)}"
             )
             yield KeyAnomaly("G1c-realtime", text, [cause, op])
-            # Report this too-early poll only once. Reset the transaction's earliest time to its own invocation, or else
-            # the transactions that polled its messages could be reported as too early as well.
+            # Continue as if this transaction had taken effect when it was invoked. Otherwise, the same anomaly could be
+            # reported again for each transaction that polled a message from this one.
             earliest[index] = op.invoked, index
         sorter.done(*ready)
     if cycle:

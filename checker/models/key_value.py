@@ -40,9 +40,10 @@ key as an empty list.
         return super().effect(op)
 
     def narrowed(self, operations: Sequence[Op]) -> Model:
-        """Returns an equivalent model that treats all lists that can never match a read or a cas as one state.
+        """Returns an equivalent model with fewer states, which speeds up the search.
 
-        This speeds up the search. Without it, k concurrent appends produce k! states.
+        Normally, k concurrent appends produce k! different lists. Most of them can never match a read or a cas in the
+        history, so the returned model treats those as one state.
         """
         if any(op.f == "append" for op in operations):
             return _NarrowedKeyValue(self, operations)
@@ -53,9 +54,9 @@ class _NarrowedKeyValue(ObservedPrefixModel, KeyValue):
     """A key-value model that speeds up the search by merging the lists that can never match a read or a cas.
 
     For example, suppose that the only read returned [1, 2]. No appends can turn [2] or [2, 1] into that list, so both
-    count as the same state. `string_key_value._NarrowedStrings` does the same for strings, and explains why it is safe.
+    count as the same state. `string_key_value._NarrowedStrings` explains why this is safe.
 
-    Values that are not lists stay separate from that state, because an append to them is illegal.
+    Only lists are merged. A value such as 7 behaves differently, because an append to it is illegal.
     """
 
     def __init__(self, model: KeyValue, operations: Sequence[Op]) -> None:

@@ -116,7 +116,10 @@ class ReentrantLock(OwnerLock):
         return (holder, depth)
 
     def effect(self, op: Op) -> Effect | None:
-        """Returns None, because the next state depends on how many times the lock is already held."""
+        """Returns None, which tells the checker that the operation has no fixed "before" and "after" state.
+
+        The state after an acquire or a release depends on how many times the lock is already held.
+        """
         return None
 
     def describe(self, state: State) -> str:
@@ -132,8 +135,8 @@ earlier tokens.
     The process that acquired the lock holds it. The state is (holders, last token), where `holders` is an empty tuple
     if the lock is free.
 
-    If an acquire timed out, its token is unknown, and the model assumes the last token plus 1. This lowest possible
-    token allows the most later tokens, so it cannot cause a false alarm.
+    If an acquire timed out, its token is unknown, and the model assumes the last token plus 1. This cannot cause a
+    false alarm. The real token is at least as high, so any later token that beats it also beats the assumed one.
     """
 
     name = "fencing-lock"
@@ -174,10 +177,10 @@ earlier tokens.
         return text
 
     def refuses(self, op: Op) -> str:
-        # An `ok` acquire must return an integer token. The result false is accepted too, because many clients record a
-        # refused acquire that way. There are two exceptions:
-        # - Splitbrain's own histories, which set `op.workload`, always record a refusal as `fail`.
-        # - For a user-defined subclass, the checker does not translate false into a refusal.
+        # An `ok` acquire must return an integer token. Many clients record a refused acquire as `ok` with the result
+        # false, so accept false too. But reject false in two cases:
+        # - The history is Splitbrain's own (`op.workload` is set), which always records a refusal as `fail`.
+        # - The model is a user-defined subclass, for which the checker does not treat false as a refusal.
         is_refusal = op.result is False and not op.workload and is_builtin_model(self)
         if op.f == "acquire" and op.type == OK and not is_integer(op.result) and not is_refusal:
             return f"an acquire must return its token, an integer, this is {op.result!r}"

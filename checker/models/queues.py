@@ -23,10 +23,10 @@ EMPTY = "empty"
 
 
 class QueueMarker(enum.Enum):
-    """A placeholder that the model stores in the list of queued elements, where it does not track an exact element."""
+    """Special entries that can appear among the real elements in a queue model's state."""
 
-    # This marker replaces an element that is never removed, together with all elements queued behind it. None of them
-    # can ever come out, so the search need not track them.
+    # If an element is never dequeued, it blocks all elements behind it. The model stores this one marker in place of
+    # all those elements, so that the search has fewer states.
     STUCK = "an element that nobody takes"
     # This marker records a timed-out dequeue from an unordered queue. The dequeue may have removed any one element that
     # was enqueued earlier, or none.
@@ -47,7 +47,7 @@ class ElementContainer(BuiltInModel):
     """The name of the function that inserts an element."""
     takes: str
     """The name of the function that removes an element."""
-    # The elements that some dequeue or pop of the history returns. Only `narrowed` sets this.
+    # All elements that are dequeued or popped somewhere in the history. This is None until `narrowed` sets it.
     taken_elements: frozenset[Hashable] | None = None
 
     def put(self, state: tuple[Hashable, ...], element: Hashable) -> tuple[Hashable, ...]:
@@ -96,8 +96,8 @@ class ElementContainer(BuiltInModel):
         """
         takes = [op for op in operations if op.f == self.takes and op.type != FAIL]
         if any(op.type == INFO for op in takes):
-            # A dequeue or pop that timed out may have removed any element. So no element is known to stay forever, and
-            # the model must keep track of all of them.
+            # The speedup relies on knowing which elements are never removed. That is unknown here, because a dequeue or
+            # pop that timed out may have removed any element.
             return self
         model = copy.copy(self)
         model.taken_elements = frozenset(freeze(op.result) for op in takes)
@@ -107,8 +107,8 @@ class ElementContainer(BuiltInModel):
     def truncate_unreachable(self, state: tuple[Hashable, ...]) -> tuple[Hashable, ...]:
         """Shortens the list of elements, so that the search has fewer different states to explore.
 
-        If no operation ever removes an element, the elements behind it can never come out either. So that element and
-        the rest of the list are replaced by the single entry `STUCK`.
+        For example, if the list is (1, 2, 3) and 2 is never removed, then 3 can never come out either. So the list
+        becomes (1, STUCK).
         """
         if self.taken_elements is not None:
             for index, element in enumerate(state):
@@ -158,7 +158,8 @@ class DrainableQueue(ElementContainer):
         elif isinstance(op.result, list | tuple):
             results = list(op.result)
         else:
-            # The result is malformed. Do not split the drain into dequeues, so that validation later rejects it.
+            # A drain must return a list of elements. Leave this malformed drain as it is, and validation will reject
+            # it.
             return None
         if op.type == OK:
             results.append(None)
@@ -205,8 +206,8 @@ class UnorderedQueue(DrainableQueue):
     """
 
     name = "unordered-queue"
-    # True if no dequeue in the history timed out. The method `narrowed` sets this flag before a search. It lets the
-    # search treat a dequeue from an empty queue as a read, which saves work.
+    # True if no dequeue in the history timed out. The model then always knows what is in the queue, so finding the
+    # queue empty never changes the model's state. This saves the search some work. The method `narrowed` sets the flag.
     all_dequeues_completed = False
 
     def parse_initial_value(self, init: Any) -> State | None:
@@ -227,24 +228,24 @@ class UnorderedQueue(DrainableQueue):
         element = freeze(op.result)
         if element not in state:
             return None
-        # If the element is in the queue several times, remove the newest copy. This is the most lenient choice. If the
-        # remaining copy is never dequeued, a timed-out dequeue must explain its loss. That works only if the copy was
-        # enqueued before the timed-out dequeue, so an older copy is easier to explain.
+        # If the element is in the queue several times, remove the newest copy, because that cannot cause a false alarm.
+        # A timed-out dequeue may have taken a remaining copy, but only one that was enqueued before it. Keeping the
+        # older copies keeps that possibility open.
         index = len(state) - 1 - state[::-1].index(element)
         return _canonical_state(state[:index] + state[index + 1 :])
 
     def readonly(self, op: Op) -> bool:
-        """Returns whether the operation is a dequeue that found the queue empty and leaves the model's state unchanged.
+        """Returns True for a dequeue that found the queue empty, provided that no dequeue in the history timed out.
 
-        The answer is always False if some dequeue in the history timed out. An empty queue can then reveal that the
-        timed-out dequeue removed an element, so the model has to update its state.
+        After a timed-out dequeue, the model is unsure whether an element was removed. Finding the queue empty settles
+        that question, and so changes the model's state.
         """
         return self.all_dequeues_completed and self.is_empty_response(op)
 
     def narrowed(self, operations: Sequence[Op]) -> Model:
         """Returns a copy of the model that knows whether `operations` contains a dequeue that timed out.
 
-        If there is none, the search can treat a dequeue from an empty queue as a read, which is faster.
+        Without such timeouts, `readonly` can return True for more operations, which speeds up the search.
         """
         model = copy.copy(self)
         model.all_dequeues_completed = not any(op.f == self.takes and op.type == INFO for op in operations)

@@ -85,15 +85,15 @@ class Register(BuiltInModel):
         is_mismatch = is_failed & is_cas & (error_tags >= 0) & (error_tags == mismatch_code)
         expected = np.where(is_cas, first_of_pair[columns.value], columns.result)
         actual = np.where(is_mismatch, second_of_pair[columns.error], expected)
-        # A cas that failed although it found the expected value is never legal. The returned arrays cannot express
-        # "never legal", so return None if there is such a cas.
+        # A cas cannot legally fail if it found the expected value. An `Assignment` has no way to mark an operation as
+        # always illegal, so return None if the history has such a cas.
         is_contradictory = is_mismatch & (actual == expected)
         if is_contradictory.any() or not (is_read | is_write | is_delete | is_cas).all():
             return None
         initial = values.find_code(thaw(self.init[0]))
         if initial is None:
-            # Values are encoded by their index in `values`. The initial value is not listed there, so use the next free
-            # index.
+            # Each value is encoded as its index in `values`. The initial value is not in that list, so encode it as the
+            # first unused index.
             initial = len(values)
         written = np.where(is_cas, second_of_pair[columns.value], np.where(is_write, columns.value, NONE_CODE))
         return Assignment(
@@ -144,8 +144,10 @@ class Register(BuiltInModel):
     def doubtful(self, columns: Columns) -> Flags:
         """Returns a boolean array that marks the operations that may be malformed, so that only those are validated.
 
-        A cas is marked if its value is not [expected, new]. If the model is a user-defined subclass, a cas is also
-        marked if it returned false, because such a cas must be recorded as `fail`.
+        A cas is marked if its value is not [expected, new].
+
+        Only the built-in models understand a cas that returned false. So for a user-defined model, such a cas is marked
+        too.
         """
         first_of_pair, _ = columns.values.element_codes()
         is_malformed = first_of_pair[columns.value] < 0
@@ -157,8 +159,8 @@ class Register(BuiltInModel):
     def refuses(self, op: Op) -> str:
         if op.f == "cas" and not (isinstance(op.value, list | tuple) and len(op.value) == 2):
             return f"the value of a cas must be [expected, new], this is {op.value!r}"
-        # With a built-in model, the checker treats an `ok` cas with the result false as failed. A user-defined subclass
-        # does not get this translation, and would wrongly apply the cas. So ask the user to record the cas as `fail`.
+        # Some clients record a failed cas as `ok` with the result false. The checker corrects this only for built-in
+        # models. A user-defined model would wrongly apply the cas, so ask the user to record it as `fail`.
         if op.f == "cas" and op.type == OK and op.result is False and not is_builtin_model(self):
             return "it returned false, so it changed nothing: record its type as fail"
         return ""

@@ -75,8 +75,8 @@ class ElementSet(_SetModel):
         """
         result = _boolean_result(op)
         element = freeze(op.value)
-        # Each element is checked separately, so only two states occur: the initial set with this element, and without
-        # it.
+        # Each element is checked separately, so all other elements keep their initial state. That leaves only two
+        # possible states: this element is present, or it is absent.
         present = self.init | {element}
         absent = self.init - {element}
         if op.f == "contains":
@@ -125,9 +125,8 @@ class GrowOnlySet(_SetModel):
 
     name = "grow-only-set"
     functions = frozenset({"add", "read"})
-    # The elements that at least one read returned. The method `narrowed` sets this before a search. Once an element
-    # that no read returned has been added, no later read can be legal, so the search can stop tracking the set's
-    # contents.
+    # The elements that at least one read returned. The method `narrowed` sets this to speed up the search. For example,
+    # if no read returned 7, then no read can come after add(7). From there on, the set's contents need not be tracked.
     observed_elements: frozenset[Hashable] | None = None
 
     def step(self, state: State, op: Op) -> State | None:
@@ -156,10 +155,10 @@ class GrowOnlySet(_SetModel):
         return not any(is_integer(op.result) and op.result not in (0, 1, op.value) for op in history)
 
     def narrowed(self, operations: Sequence[Op]) -> Model:
-        """Returns an equivalent model that speeds up the search by merging the sets that no read can match.
+        """Returns an equivalent model with fewer states, which speeds up the search.
 
-        For example, suppose that no read returns 7. Elements are never removed, so every read after add(7) is illegal,
-        whatever else the set contains. All sets that contain 7 can therefore share one state.
+        For example, suppose that no read returned 7. Elements are never removed, so no read can be ordered after
+        add(7). The rest of the set then no longer matters, and all sets that contain 7 can share one state.
         """
         reads = (op for op in operations if op.f == "read" and op.type == OK)
         model = copy.copy(self)
@@ -199,7 +198,7 @@ class FullSet(InvariantModel, GrowOnlySet):
     - If the element never reappears, it is lost, and the history is invalid.
     - If the element reappears, the read was stale. As in Jepsen, that is allowed unless `linearizable` is set.
 
-    If the last read contains none of the added elements, a history without losses gets the verdict "unknown".
+    The verdict is "unknown" if the history tested nothing, for example because no read came after any add.
     """
 
     name = "set-full"
@@ -208,11 +207,11 @@ class FullSet(InvariantModel, GrowOnlySet):
     aliases: ClassVar[Mapping[str, str]] = {"broadcast": "add"}
     options = frozenset({"linearizable"})
     waits = True
-    # Elements that the history never adds cannot make it invalid, so the set may have any initial contents.
+    # The set need not start empty, because the check only looks for losses among the elements that the history adds.
     any_start = True
 
     def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
-        """Compares, for each element, the last read that contains it with the last read that lacks it."""
+        """Finds the elements that were lost, and those that were only missing from reads for a while (stale)."""
         adds = _index_adds(operations)
         reads = [op for op in meter.iter_with_budget(operations) if op.f == "read" and op.type == OK]
         anomalies = self._find_malformed_reads(reads, adds, meter)
@@ -280,10 +279,9 @@ def _index_adds(operations: Sequence[Op]) -> dict[Hashable, Op]:
 
 
 def _build_timelines(adds: Mapping[Hashable, Op], reads: Sequence[Op], meter: BudgetMeter) -> list[_ElementTimeline]:
-    """Finds, for each added element, when it was first confirmed and which reads last contained it and lacked it.
+    """Returns an `_ElementTimeline` for each added element: the operations that show whether the element was lost.
 
-    A read is ignored for an element if it completed before that element's add was invoked. `reads` must be in
-    invocation order. The running time is linear in the total size of the reads.
+    `reads` must be in invocation order. The running time is linear in the total size of the reads.
     """
     known = {element: op for element, op in adds.items() if op.type == OK}
     last_present: dict[Hashable, Op] = {}
@@ -314,10 +312,10 @@ def _build_timelines(adds: Mapping[Hashable, Op], reads: Sequence[Op], meter: Bu
 
 
 def _pick_example_element(timelines: Sequence[_ElementTimeline]) -> tuple[Op, Op, Op]:
-    """Picks one lost or stale element as the example for the report.
+    """Picks one lost or stale element as the example for the report, and returns three operations for it.
 
-    Returns three operations: the element's add, the operation that proved it was in the set, and the last read that
-    lacks it. The chosen element is the one for which the third operation is earliest.
+    They are the element's add, the first operation that confirmed the add, and the last read that lacks the element. If
+    there are several elements, the one with the earliest such read is picked.
     """
     examples = []
     for add, known, _, absent in timelines:

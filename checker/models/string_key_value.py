@@ -64,7 +64,10 @@ reads as the empty string.
         return not any(self.refuses(op) for op in islice(with_values, _SAMPLE_SIZE))
 
     def refuses(self, op: Op) -> str:
-        """Returns an error message if a value is neither a string nor nil, and otherwise an empty string."""
+        """Returns an error message if a value is neither a string nor nil, and otherwise an empty string.
+
+        Nothing is converted, so the number 0 is not accepted in place of "0".
+        """
         if op.f == "cas":
             is_pair = isinstance(op.value, list | tuple) and len(op.value) == 2
             if not is_pair or not all(isinstance(argument, str | None) for argument in op.value):
@@ -98,10 +101,10 @@ class ObservedPrefixModel(BuiltInModel):
         return self.narrow_state(after)
 
     def narrow_state(self, state: State) -> State:
-        """Replaces a value that can never match a get or a cas with the placeholder `unobservable`.
+        """Returns `state`, or the placeholder `unobservable` if no get or cas in the history can ever see this value.
 
-        A value that can still match, perhaps after more appends, is returned unchanged. Using one placeholder for all
-        other values gives the search fewer states to explore.
+        For example, if the only get returned "ab", then "a" is kept, because an append can still turn it into "ab". But
+        "b" is replaced. Sharing one placeholder gives the search fewer states to explore.
         """
         raise NotImplementedError
 

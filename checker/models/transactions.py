@@ -23,8 +23,9 @@ _SAMPLE_SIZE = 10_000
 class DependencyGraphModel(BuiltInModel):
     """Checks transactions with unique values by looking for cycles in their dependency graph, as Elle does.
 
-    `consistency` names the consistency model to check, using Elle's names. Set `linearizable_keys` to assume that each
-    key on its own is linearizable.
+    `consistency` names the consistency model to check, using Elle's names (see
+    `checker.transactions.consistency_models`). Set `linearizable_keys` to assume that each key on its own is
+    linearizable, so that its writes follow real-time order.
 
     A read or write may have a fourth item: the revision at which the store wrote that value. For example, `["w", "x",
     1, 1042]` wrote 1 to x at revision 1042. The revisions then give the order of the writes to each key.
@@ -123,7 +124,8 @@ class Transactions(Model):
     def prepared(self, history: History) -> Model:
         """Returns a copy of the model in which the keys are split into groups that can be checked separately.
 
-        Two keys are in the same group if one transaction uses both, or if a chain of transactions links them.
+        Two keys are in the same group if one transaction uses both, or if a chain of transactions links them. The
+        groups are found with union-find.
         """
         parents: dict[Hashable, Hashable] = {}
 

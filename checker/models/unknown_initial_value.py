@@ -27,7 +27,7 @@ class _UnrevealedState(msgspec.Struct, frozen=True):
     For a counter or a collection, `updates` holds what has been added so far. For example, after add(2) and add(3),
     `updates` is 5. For other objects, `updates` is None.
 
-    This class is not a NamedTuple, because the tuple (None,) is already the state of a register that holds nil.
+    This class must not be a NamedTuple. It would then compare equal to (None,), the state of a register that holds nil.
     """
 
     updates: State
@@ -161,10 +161,10 @@ class UnknownInitModel(Model):
         return op.type == INFO and self.model.readonly(op)
 
     def effect(self, op: Op) -> Effect | None:
-        """Returns the `Effect` of an operation that ignores the old value, such as a plain write, and otherwise None.
+        """Describes an update that ignores the old value, such as a plain write. Returns None for other operations.
 
-        An `Effect` can require only one state. A read of 7 is legal in two: "the value is 7" and "the value is still
-        unknown". So reads have no `Effect` in this model.
+        The description, an `Effect`, can name only one state that the operation needs. That does not work for a read of
+        7, which is legal both when the value is 7 and when the value is still unknown.
         """
         if self._infer_state is not None:
             return None
@@ -174,7 +174,10 @@ class UnknownInitModel(Model):
         return None
 
     def narrowed(self, operations: Sequence[Op]) -> Model:
-        """Returns a plain model with a fixed initial value, if that gives the same verdict for these operations."""
+        """Returns a model with a known initial value, if these operations reveal that value or do not depend on it.
+
+        Otherwise returns this model unchanged. The verdict is the same either way.
+        """
         if self._infer_state is not None:
             return self
         observers: list[tuple[Op, State]] = []

@@ -2,12 +2,12 @@
 
 For example, if a counter's add(1) returned 5, then 5 may be the sum before the add or the sum after it.
 
-In Jepsen's and Splitbrain's histories, such a result is null or a copy of the argument, so there is nothing to check.
-The built-in models and the fast algorithms therefore ignore these results.
+In Jepsen's and Splitbrain's histories, an update returns null or its own argument, so there is nothing to check. The
+built-in models therefore ignore such results, and the fast algorithms rely on that.
 
-For other histories, `list_result_interpretations` lists every interpretation that fits the recorded results. If an
-interpretation involves the stored value, as "the new sum" does, the search checks the results too. If none fits, the
-verdict reports that the results were ignored.
+For other histories, `list_result_interpretations` lists every interpretation that fits. If the results are sums, for
+example, `ResultCheckingModel` compares them with the model's state. If no interpretation fits, the verdict says that
+the results were ignored.
 """
 
 from __future__ import annotations
@@ -147,7 +147,10 @@ def list_candidate_meanings_per_update(model: Model) -> Mapping[str, tuple[Meani
 
 
 def list_meaning_option_choices(model: Model) -> dict[str, list[str]]:
-    """Maps each update function to the names that the option `--meaning` accepts for it, such as "old" for add."""
+    """Returns the valid choices for the option `--meaning`, for each kind of update.
+
+    For example, "old" is a choice for a counter's add. It tells the checker that an add returns the old value.
+    """
     return {f: list(_index_by_name(options)) for f, options in list_candidate_meanings_per_update(model).items()}
 
 
@@ -185,8 +188,8 @@ def _is_fencing_token_result(model: Model, op: Op) -> bool:
     """Returns whether the operation acquired a fencing lock and returned a token."""
     if not isinstance(model, FencingLock) or op.f != "acquire" or parse_success_flag(op.result) is False:
         return False
-    # An acquire that returns 0 is ambiguous, because other tools may use 0 for "refused". In Splitbrain's own
-    # histories, which set `op.workload`, 0 is always a real fencing token.
+    # Other tools may use 0 for "refused", so do not count 0 as a token in their histories. In Splitbrain's own
+    # histories, which set `op.workload`, 0 is a token like any other.
     return op.result != 0 or bool(op.workload)
 
 
@@ -211,7 +214,10 @@ def _functions_with_results(recorded: History, model: Model) -> set[str]:
 
 
 def _is_part_of_request(model: Model, op: Op) -> bool:
-    """Returns whether the result is a part of the request: the new value of a cas, the key, or the lock's client."""
+    """Returns whether the result only repeats something from the request.
+
+    For example, a cas may return its new value, a delete its key, and an acquire the ID of the calling process.
+    """
     if op.f == "cas":
         may_be_refusal = op.result == 0 or parse_success_flag(op.result) is False
         return is_result_equal_to_argument(op) or (freeze(op.result) == freeze(op.value[1]) and not may_be_refusal)
@@ -236,7 +242,8 @@ def list_result_interpretations(raw_history: History, history: History, model: M
     if not functions:
         return [Interpretation(history, model, ignored=ignored)]
     samples, fitting = _select_meanings_per_function(history, model, functions)
-    # Calls that were clearly refused must not count as successes, even if the other results cannot be interpreted.
+    # Even if no interpretation fits all results of a function, some calls may clearly have been refused. Mark those
+    # calls as failed, so that they do not count as successes.
     unfitting = (samples[f] for f, options in fitting.items() if options == [_IGNORED] and f not in model.meanings)
     refusals = {op.invoked: FAIL for sample in unfitting for op in _find_evident_refusals(sample)}
     if refusals:
@@ -268,8 +275,9 @@ def _select_meanings_per_function(
 ) -> tuple[dict[str, ResultSample], dict[str, list[Meaning]]]:
     """Works out how the results of each kind of update, such as put or cas, could be interpreted.
 
-    Returns two dicts, both keyed by function name. The first holds the function's successful calls. The second lists
-    the interpretations that fit their results, and omits functions whose results say nothing.
+    Returns two dicts. The first maps a name such as "put" to all successful puts. The second maps "put" to the possible
+    interpretations of their results. A name is missing from the second dict if there is nothing to interpret, for
+    example if every result is "OK".
     """
     operations = list(history)
     samples = {}
@@ -288,8 +296,9 @@ def _find_evident_refusals(sample: ResultSample) -> list[Op]:
     refusals = [op for op in sample.calls if _is_refusal(op)]
     if refusals or sample.calls[0].f != "acquire":
         return refusals
-    # An acquire that returns null was normally refused, but some clients return null on success. There are two signs of
-    # such a client: it releases the lock after getting null, or the history has more releases than non-null acquires.
+    # A null result usually means that the acquire was refused, but some clients return null on success. Assume success
+    # if a client released the lock after getting null. Also assume it if there are more releases than the other
+    # acquires can account for.
     nulls = [op for op in sample.calls if op.result is None]
     possible_acquires = sum(op.f == "acquire" and op.type != FAIL for op in sample.operations) - len(nulls)
     releases = sum(op.f == "release" and op.type == OK and not _is_refusal(op) for op in sample.operations)
@@ -335,8 +344,10 @@ def _is_fallback_meaning(meaning: Meaning, options: Sequence[Meaning]) -> bool:
 def _is_guessed_meaning(options: Sequence[Meaning]) -> bool:
     """Returns whether the checker has to guess what an update's results mean. The verdict then states the guess.
 
-    `options` lists the interpretations that fit the results. A guess is needed if more than one fits, not counting
-    those marked `is_fallback`. Reading numbers as HTTP statuses always counts as a guess.
+    `options` lists the interpretations that fit the results. It is a guess in two cases:
+
+    - Several interpretations fit, apart from those that are only tried as a last resort.
+    - The results look like HTTP statuses, since a number such as 200 could also be something else.
     """
     return _HTTP in options or sum(not meaning.is_fallback for meaning in options) > 1
 
@@ -391,11 +402,11 @@ def _build_interpretation(
     """
     choices = [MeaningChoice(f, meaning.name, meaning.clause.format(f=f)) for f, meaning in chosen.items()]
     ignored = []
-    # A call recorded as `ok` may have a result, such as false, which shows that it failed or may have failed.
-    # `outcomes` maps each such call, by `Op.invoked`, to its real type: `fail` or `info`.
+    # A call recorded as `ok` may have a result, such as false, which shows that it failed or may have failed. Both
+    # dicts below map such calls, by `Op.invoked`, to their real type: `fail` or `info`.
     #
-    # `excused` is like `outcomes`, but leaves out the calls whose result the model will check. For example, a cas that
-    # returned false may stay `ok`, so that the model can check that the values really differed.
+    # `outcomes` has all such calls. `excused` has only those whose failure needs no checking. For example, a cas that
+    # returned false is not in `excused` if the model must check that the values really differed.
     excused: dict[int, str] = {}
     outcomes: dict[int, str] = {}
     checked_meanings: dict[str, Meaning] = {}

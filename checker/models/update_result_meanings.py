@@ -74,25 +74,27 @@ class Meaning:
     This base class stands for "the results are ignored".
     """
 
-    # The user selects this interpretation by passing this name to `--meaning`.
+    # The name for the option `--meaning`. For example, `--meaning add=old` selects the class whose name is "old".
     name = "ignored"
     # This text completes the sentence "The history is valid if ...".
     clause = "the results of {f} are ignored"
-    # True for a lenient interpretation, which checks less and is therefore tried only as a last resort.
+    # True if this way of reading an update's results checks less than the others, and so is tried only as a last
+    # resort.
     is_fallback = False
-    # If this is False, the verdict tells the user that the results were ignored.
+    # Whether the checker makes use of what the updates returned. If not, the verdict lists their results as ignored.
     uses_results = False
     # True if the method `step` compares each result with the model's state.
     checks_state = False
 
     def fits(self, sample: ResultSample) -> bool:
-        """Returns whether the recorded results look as this interpretation expects, for example all booleans."""
+        """Returns whether the recorded results suggest this meaning. For example, booleans suggest a success flag."""
         return False
 
     def can_interpret_results(self, sample: ResultSample) -> bool:
-        """Returns whether the recorded results can be interpreted in this way at all.
+        """Returns whether the user may select this meaning for the recorded results with `--meaning`.
 
-        This test applies when the user chooses the interpretation. When the checker has to guess, it uses `fits`.
+        The meaning only has to be possible. The method `fits`, which is used for guessing, also requires it to be
+        likely.
         """
         return True
 
@@ -131,8 +133,8 @@ class OpaqueStatus(Meaning):
         if not all(map(is_integer, results)):
             return False
         if sample.has_null_result and sample.calls[0].f != "append":
-            # Some of these writes returned a number and others null, so the numbers are probably not status codes. They
-            # are more likely the previous values, with null for a key that did not exist.
+            # A status code is never null. If writes return a mix of numbers and nulls, the numbers are more likely the
+            # previous values, and null means that the key did not exist.
             return False
         calls = [op for op in sample.calls if op.result is not None]
         are_bytes_written = all(isinstance(op.value, str) and op.result == len(op.value.encode()) for op in calls)
@@ -202,9 +204,8 @@ class HttpStatus(Meaning):
         if not USUAL_STATUSES.issuperset(codes) or all(http_status_to_outcome(code) == OK for code in codes):
             return False
         if sample.calls[0].f in {"cas", "acquire", "release"} and StrictCondition().fits(sample):
-            # Results such as 200 and 412 from a cas or a lock are better treated as "the condition held" and "the
-            # condition did not hold". `StrictCondition` does that, and also checks that each rejection was justified.
-            # So leave them to that class.
+            # If a cas or a lock returns statuses such as 200 and 412, let the class `StrictCondition` interpret them.
+            # Unlike this class, it also checks that the condition was really false whenever a call was rejected.
             return False
         return self.can_interpret_results(sample)
 
@@ -245,9 +246,9 @@ class EchoedArgument(Meaning):
 
 
 class EvidentSuccess(Success):
-    """Interprets the result false as "the update failed", in histories where that is unambiguous.
+    """Assumes that an update failed if it returned false.
 
-    It is ambiguous if the results may just be copies of the arguments, as when write(false) returns false.
+    This class is not used if the results could be copies of the arguments, as when write(false) returns false.
     """
 
     def fits(self, sample: ResultSample) -> bool:
@@ -255,7 +256,7 @@ class EvidentSuccess(Success):
 
 
 class SuccessOrEcho(Success):
-    """Interprets the result false as "the update failed", in histories where that is only a guess.
+    """Assumes that an update failed if it returned false, although false could also be a copy of its argument.
 
     For example, write(false) returns false. The write may have failed, or the store may just have repeated the value.
     """
@@ -279,9 +280,10 @@ class AppliedOrUnknown(Success):
 
 
 class DeleteSuccess(Success):
-    """Interprets a delete's result false as "the delete failed", instead of the usual "the key did not exist".
+    """Assumes that a delete failed if it returned false. More commonly, false means that the key did not exist.
 
-    For boolean results, the checker tries this only if some delete returned false although the key certainly existed.
+    So if the results are booleans, this class is used only if some delete returned false for a key that certainly
+    existed.
     """
 
     is_fallback = True
@@ -316,9 +318,10 @@ class DeleteSuccess(Success):
 
 
 class AddSuccess(Success):
-    """Interprets the result false from a set's add as "the add failed", instead of the usual "already present".
+    """Assumes that an add to a set failed if it returned false. More commonly, false means "already present".
 
-    For boolean results, the checker tries this only if an add returned false for an element that no other call added.
+    So if the results are booleans, this class is used only if an add returned false for an element that no other call
+    added.
     """
 
     is_fallback = True
@@ -347,8 +350,8 @@ class StrictCondition(Success):
     def fits(self, sample: ResultSample) -> bool:
         results = sample.results
         if all(map(is_integer, results)) and sample.has_null_result:
-            # If some results are numbers and others are null, they look like stored values, with null for a missing
-            # key. So a result of 1 or 0 probably does not mean success or failure.
+            # If updates return a mix of numbers and nulls, they are probably returning stored values, with null for a
+            # missing key. So do not read 1 and 0 as success and failure.
             return False
         if all(map(_is_zero, results)) and not _is_cas_with_only_zeros(sample):
             return False  # If every call returned 0, then 0 probably means success, as with an exit code.
@@ -448,9 +451,10 @@ class NoPermitLeft(StrictCondition):
 
 
 class ContendedNoPermitLeft(ContendedCondition, NoPermitLeft):
-    """Assumes that a semaphore refuses an acquire because no permit is left, or because of a race with another client.
+    """Lets a semaphore's acquire fail because no permit is left, or because of a race with another client.
 
-    So a refusal is accepted if at least one permit is held, or if another update overlaps the acquire.
+    The number of permits is unknown and might be 1. So a failure is legal if any permit is held, or if another acquire
+    or release runs at the same time.
     """
 
 
@@ -484,24 +488,23 @@ class TokenOrFalse(StrictCondition):
         return OK
 
     def step(self, model: Model, state: State, op: Op) -> State | None:
-        # The acquire was right to fail only if it could not have succeeded in this state. To ask the lock model about
-        # that, pass the acquire without its result. The model would otherwise take false for the token, and could
-        # reject it for that reason alone.
+        # The acquire was right to fail only if it could not have succeeded in this state. Remove its result before
+        # asking the lock model about that. A successful acquire must return a fencing token, so the result false could
+        # make any acquire look impossible.
         return super().step(model, state, msgspec.structs.replace(op, type=INFO, result=None))
 
 
 class ContendedTokenOrFalse(ContendedCondition, TokenOrFalse):
-    """Interprets an acquire's result as a fencing token, or as a failure if it is false.
+    """Assumes that an acquire returns a fencing token on success, and false on failure.
 
-    A failure is legal if the lock was held, or if another acquire or release ran at the same time.
+    An acquire may fail if the lock is held, or if another acquire or release runs at the same time.
     """
 
 
 class ZeroIsSuccess(Meaning):
-    """Interprets an acquire's result 0 as success: 0 is either the first fencing token or a status code.
+    """Assumes that an acquire that returned 0 got the lock. The 0 may be a status code or the first fencing token.
 
-    Pass `uses_results=True` if the lock model checks tokens. Otherwise the verdict reports that the results of acquires
-    were ignored.
+    Pass `uses_results=True` for a lock model that checks tokens, so that the verdict does not list them as ignored.
     """
 
     name = "zero-granted"
@@ -515,7 +518,7 @@ class ZeroIsSuccess(Meaning):
 
 
 class ZeroIsRefusal(TokenOrFalse):
-    """Treats 0 from a try-lock as a refusal because the lock is held, and not as a token."""
+    """Assumes that a try-lock returns 0 to say that the lock is already held."""
 
     name = "zero-refused"
     clause = "{f} returns 0 when the lock is held"
@@ -546,8 +549,8 @@ class ContendedZeroIsRefusal(ContendedCondition, ZeroIsRefusal):
 def _has_ambiguous_zero(sample: ResultSample) -> bool:
     """Returns whether some acquire returned 0, and it is unclear whether 0 means success or refusal."""
     results = sample.results
-    # In Splitbrain's own histories, which set `op.workload`, a refused acquire is always recorded as `fail`. So the
-    # result 0 is ambiguous only in histories from other tools.
+    # Only look at operations that other tools recorded. Splitbrain, which sets `op.workload`, records a refused acquire
+    # as `fail`. So in its histories, an `ok` acquire that returned 0 did get the lock.
     if not any(_is_zero(op.result) and not op.workload for op in sample.calls):
         return False
     if not all(map(is_integer, results)) or (sample.has_null_result and any(results)):
@@ -556,10 +559,10 @@ def _has_ambiguous_zero(sample: ResultSample) -> bool:
 
 
 def _apply_result_as_read(model: Model, state: State | None, op: Op) -> State | None:
-    """Treats an update's result as the result of a read, and applies that read to `state`.
+    """Checks the result of an update that returns the stored value, such as a put that returns the previous value.
 
-    This checks updates that return the stored value, such as a put that returns the previous value. Using a read keeps
-    the check consistent with the model's own rules. Returns the state after the read, or None if the read is illegal.
+    The result is legal if a read could return it in `state`. Asking the model about a read ensures that updates and
+    reads are held to the same rules. Returns the state after that read, or None if the result is illegal.
     """
     if state is None:
         return None
@@ -584,8 +587,8 @@ class _ObservedValue(Meaning):
             return False
         if str not in self._types:
             return True
-        # String results could be the stored string, or just a status such as "OK". Take them for the stored string only
-        # if at least one result ends with text that some call appended.
+        # An append may return the whole new string, or just a status such as "OK". The new string would end with the
+        # appended text. So require at least one result to end with text that was appended.
         suffixes = tuple({op.value for op in sample.calls if op.value})
         return any(result.endswith(suffixes) for result in results)
 
@@ -613,7 +616,7 @@ class ReplacedValue(OldValue):
     """Assumes that a put or a delete returns the previous value, or null if there was none."""
 
     def fits(self, sample: ResultSample) -> bool:
-        """Returns whether the results of these updates look like values of their keys, rather than status codes."""
+        """Returns whether the updates seem to return stored values, rather than status codes."""
         if not sample.has_null_result and _is_one_status_code(sample.results) and not _is_cas_with_only_zeros(sample):
             return False
         finds_initial_value = any(
@@ -632,9 +635,8 @@ class ReplacedValue(OldValue):
             if _apply_result_as_read(sample.model, sample.model.init, op) is None:
                 return False
             unwritten.setdefault(op.key, set()).add(freeze(op.result))
-        # If an update returned a value that no operation wrote, that value can only be the key's initial value. A key
-        # has just one initial value. So if a key returned two different unwritten values, the results are not stored
-        # values.
+        # If updates return stored values, then a result that was never written must be the key's initial value. So each
+        # key can have at most one such result.
         return all(len(values) == 1 for values in unwritten.values())
 
     def needs_check(self, op: Op) -> bool:
@@ -685,9 +687,9 @@ class ValueAfterCas(ReplacedValue):
 
 
 class _DerivedValue(Meaning):
-    """Base class for interpreting an update's result as a fact about the stored value, such as a list's length.
+    """Base class for updates that return something computed from the stored value, such as a list's new length.
 
-    The model can compute such a fact only if it knows the value, so the initial value must be known.
+    The model needs the stored value to check such a result, so the initial value must be known.
     """
 
     uses_results = True

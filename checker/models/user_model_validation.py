@@ -2,7 +2,7 @@
 
 A faulty model would silently produce wrong verdicts, so every call of its `step` method is checked. The call must
 return a valid state, must not modify the old state, and must agree with the model's hints, such as `readonly`. The
-first few calls also run twice, to check that `step` is deterministic.
+first few calls also run twice, to check that `step` depends only on the state and the operation.
 """
 
 from __future__ import annotations
@@ -117,7 +117,10 @@ def get_operation_equivalence_key(model: Model, op: Op) -> Hashable:
 
 
 def get_declared_fields(model: Model) -> frozenset[str] | set[str]:
-    """Returns the extra fields that a model uses. A user's model may have an attribute `fields` for another purpose."""
+    """Returns `model.fields`, the names of the extra operation fields that the model uses.
+
+    If that attribute is not a set, a user's model has reused the name for something else, and the result is empty.
+    """
     fields: object = model.fields
     if isinstance(fields, frozenset | set):
         return fields
@@ -194,7 +197,11 @@ class _StepGuard:
         self._blind_results: dict[Hashable, State] = {}
 
     def step(self, state: State, recorded_op: Op) -> State | None:
-        """Returns the result of the model's `step`. Raises `ModelError` if the model makes a mistake."""
+        """Calls the model's `step` and returns the new state.
+
+        Raises `ModelError` if the call breaks a rule, for example by modifying the old state or returning an unhashable
+        one.
+        """
         model = self._model
         op = strip_undeclared_fields(model, recorded_op)
         hash_before = hash(state)

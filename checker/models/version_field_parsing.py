@@ -65,9 +65,10 @@ FIELDS = frozenset({"value", *(spelling for spelling, name in _CANONICAL_NAMES.i
 
 
 class CallOutcome(enum.StrEnum):
-    """What a response says happened to the request.
+    """The outcome of a request, according to the store's response.
 
-    When the model changes an operation's type to `fail`, it saves this outcome in `Op.error`.
+    An operation may be recorded as `ok` although its response reports a rejection. The model then changes its type to
+    `fail`, and saves the outcome in `Op.error`.
     """
 
     APPLIED = "applied"  # The write took effect, or the read succeeded.
@@ -157,7 +158,10 @@ def _normalize_version(version: Any) -> Hashable:
 
 
 def _extract_protocol_fields(mapping: Any) -> dict[str, Any]:
-    """Returns the entries of a map that have one of the known names, by their canonical names."""
+    """Returns the entries of a map that this module recognizes, such as a version, a status or the value.
+
+    Their names are normalized. For example, "If-Match" and "ifMatch" both become "if_match".
+    """
     if not isinstance(mapping, Mapping):
         return {}
     named = ((_CANONICAL_NAMES.get(name), part) for name, part in mapping.items())
@@ -184,7 +188,8 @@ class ParsedPayload(NamedTuple):
 
     value: Any
     parts: dict[str, Any]
-    unused: Sequence[Any] = ()  # the names of the entries that are neither the value nor a known protocol field
+    # The names of unrecognized fields, such as "owner" in {"value": "a", "version": 3, "owner": "bob"}.
+    unused: Sequence[Any] = ()
 
 
 class VersionLayout:
@@ -193,7 +198,7 @@ class VersionLayout:
     Two options settle cases that are ambiguous:
 
     - `versions_are_new`: the version recorded with a write is the one that the write created. By default, it is the
-      version that the client expected to replace.
+      version that the client expected to replace. A table can mean either, because one row holds request and response.
     - `reads_have_store_revision`: a read reports the revision of the whole store, as etcd's response header does. By
       default, a read reports the revision of its key.
     """
@@ -251,7 +256,10 @@ class VersionLayout:
             self._results_are_values = only_creates and results <= values and not self._results_are_statuses
 
     def get_informative_result(self, op: Op) -> Any:
-        """Returns the result of a successful update, unless it is empty, a copy of the argument or a status."""
+        """Returns the result of a successful update, or None if the result says nothing new.
+
+        An empty string says nothing new. Neither does a status such as "OK", or a repeat of the argument.
+        """
         if op.f in READS or op.type != OK:
             return None
         result = self.parse_response(op).value
@@ -303,10 +311,10 @@ class VersionLayout:
         return payload._replace(parts=outer | payload.parts)
 
     def written_version(self, op: Op) -> Hashable:
-        """Returns the version that was sent with an update, or None if there is none or its meaning is clear.
+        """Returns the version that was sent with an update, but only if it is ambiguous. Otherwise returns None.
 
-        The version is ambiguous if the history has no explicit conditions such as If-Match. It could then be the
-        version that the client expects to find, or the version that the client writes.
+        For example, a write with "version": 3 may expect to find version 3, or may create version 3. There is no such
+        doubt if the history has explicit conditions such as If-Match.
         """
         if op.f in READS or self.has_match_conditions:
             return None
@@ -359,7 +367,7 @@ class VersionLayout:
         return _normalize_version(self.parse_response(op).parts.get(self.version_name))
 
     def _collect_statuses(self, op: Op, request: ParsedPayload, response: ParsedPayload) -> list[Any]:
-        """Returns every part of the operation that may be a status or an error."""
+        """Returns the operation's error and status fields, and its result if that may be a status code or word."""
         statuses = [
             op.error,
             _get_first_present_field(response.parts, _STATUS_NAMES),
@@ -438,8 +446,8 @@ def _split_payload(content: Any) -> ParsedPayload:
         unused = [name for name in rest if name != value_name and _CANONICAL_NAMES.get(name) != "key"]
         return ParsedPayload(rest[value_name], parts, unused)
     if parts.keys() <= set(_STATUS_NAMES) and rest:
-        # The map has ordinary entries, and no protocol field except perhaps a status, as in {"item": 7, "status":
-        # "paid"}. So the whole map is the stored value, and its "status" is not the status of the response.
+        # A map such as {"item": 7, "status": "paid"} has user data, but no version or condition. So the whole map is
+        # the stored value, and its "status" is not the status of the response.
         return ParsedPayload(content, {})
     for name, part in content.items():
         if _CANONICAL_NAMES.get(name) in {"status", "code"} and part is not None and not _is_status(part):

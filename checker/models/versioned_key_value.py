@@ -1,7 +1,8 @@
 """Models a key-value store with versions and conditional writes: ETags, version numbers or revisions.
 
-A history does not always reveal the version that a write created, for example after a timeout. The state then holds
-what is known about it, a lower bound and some excluded versions, until a response or a condition reveals it.
+The version that a write created can be unknown, for example after a timeout. The model then tracks what it does know,
+such as "at least 4, but not 6". A later response or conditional write may reveal the exact version.
+
 `version_field_parsing.py` parses the operations.
 """
 
@@ -119,8 +120,8 @@ class Versioned(Model):
     """A key-value store with versions: reads, and puts and deletes that may be conditional on an ETag or version \
 number.
 
-    Stores differ in how they record and number versions. So call `interpretations` first, which returns copies of the
-    model that are set up for one history. Only these copies can run `step`.
+    The method `step` has to know how the store records and numbers versions. `interpretations` works that out from the
+    history, and returns configured copies of the model. Call `step` only on those copies.
     """
 
     name = "versioned"
@@ -135,20 +136,20 @@ number.
         self.first_version = 1
         # True if the model can compute every version by counting: each write adds 1, and no key is ever deleted.
         self.versions_are_known = False
-        # The next four collections hold (key, version) or (key, value) pairs.
+        # Maps (key, version) to the values that were recorded with that version.
         self.values_by_version: Mapping[Hashable, set[Hashable]] = {}
-        # The versions that deletes created, in stores where a deleted key still has a version.
+        # In some stores, a deleted key still has a version. This set holds the (key, version) pairs of such keys.
         self.tombstones: set[Hashable] = set()
-        # Values that occur only once, in a write that timed out. No other operation read or wrote them.
+        # The (key, value) pairs of indeterminate writes whose value no other operation read or wrote.
         self.unseen_values: set[Hashable] = set()
-        self.unversioned_values: set[Hashable] = set()  # Values that were written without a recorded version.
+        self.unversioned_values: set[Hashable] = set()  # The (key, value) pairs written without a recorded version.
         self.calls: dict[int, tuple[Op, VersionedCall]] = {}  # Caches the parsed form of each operation, by `id(op)`.
 
     def suits(self, history: History) -> bool:
         """Returns whether this model is a good guess for the history.
 
-        It is if the history clearly has key versions, such as ETags, or conditional writes. A plain register model
-        would ignore both.
+        The answer is yes if the history clearly has conditional writes, or key versions such as ETags. A plain register
+        model would ignore both.
         """
         functions = set(history.functions())
         if not functions <= self.functions or not _may_have_versions(history):
@@ -165,8 +166,9 @@ number.
         if any(call.outcome is CallOutcome.REFUSED and call.conditions for call in calls):
             return True
         versions = _collect_versions(calls)
-        # Without conditional writes, the only hint is the field's name. Trust just "etag" and "version": a field with
-        # another name may hold the version of a schema, of the server or of the whole store, and not of the key.
+        # The history has a field that looks like a version, but no conditional write confirms that it is one. Trust the
+        # field only if it is named "etag" or "version". Under another name, it may be the version of a schema, of the
+        # server or of the whole store.
         if layout.version_name not in {"etag", "version"} or not versions:
             return False
         is_constant = len(versions) == 1 and versions != {0}
@@ -183,10 +185,12 @@ number.
         return self
 
     def interpretations(self, history: History) -> list[Interpretation]:
-        """Lists the ways to interpret the history's version fields and rejected writes, the strictest ways first.
+        """Lists the possible assumptions about how this history's store handles versions, the strictest first.
 
-        For example, versions may have to grow by exactly 1, or just have to grow. Raises `ModelError` if a choice made
-        with `--meaning` does not fit the history.
+        For example, versions may have to grow by exactly 1, or just have to grow. A conditional write may fail only on
+        a version mismatch, or also because of a race.
+
+        Raises `ModelError` if a choice made with `--meaning` does not fit the history.
         """
         operations = list(history)
         candidates = []
@@ -253,14 +257,14 @@ number.
         if "written-version" in self.meanings:
             names = [self.meanings["written-version"]]
         elif any(call.version is not None for call in calls):
-            # The responses already report the versions that the writes created. So a version in a request is the old
-            # version, which the client expected to replace.
+            # A version in a write request could be the old one or the new one. Here the responses report the new
+            # versions, so the requests must hold the old ones, which the clients expected to replace.
             names = ["expected"]
         else:
             names = ["expected", "new"]
-        # In a history such as a CSV file, one row holds both the request and the response. A write's version column
-        # could then be the old version or the new one, and neither is more likely. But a rejected write creates no
-        # version. So if one has a version too, the column probably holds the old version.
+        # In a CSV file, one row holds both the request and the response. A write's version column could then hold the
+        # old version or the new one, and both are equally likely. The exception is a history in which rejected writes
+        # have versions. Those writes created no new version, so the column probably holds the old one.
         are_equally_likely = not layout.has_inline_versions and all(call.outcome not in _REFUSALS for call in calls)
         for name in names:
             choice = _make_meaning_choice("written-version", name)._replace(
@@ -330,8 +334,8 @@ number.
         A conditional write becomes a cas if the value that it replaces is known. For example, if version 3 held "a",
         then "write b if the version is 3" becomes cas(a, b). Other writes become plain writes.
 
-        Returns None if the keys exist at the start, or if a client wrote nil or "", which would look like a missing
-        key.
+        The register starts as nil, which stands for a missing key. So this returns None if the keys exist at the start.
+        It also returns None if a client wrote nil or "", because that would look like a missing key.
         """
         if self.init.exists or any(op.f in WRITES and self.calls[id(op)][1].value in {None, ""} for op in operations):
             return None
@@ -453,7 +457,10 @@ number.
         return self._step_write(entry, call)
 
     def _step_refusal(self, entry: VersionedEntry, op: Op, call: VersionedCall) -> VersionedEntry | None:
-        """Applies a refused operation, which is legal only if one of its conditions does not hold."""
+        """Applies a conditional request that the store rejected, such as "put if the version is 3".
+
+        The rejection is legal only if at least one of the request's conditions can be false. Otherwise returns None.
+        """
         refuting = [self._assume_condition(entry, op.key, condition, holds=False) for condition in call.conditions]
         possible = [state for state in refuting if state is not None]
         if len(possible) > 1:
@@ -511,7 +518,11 @@ number.
         return self._version_means_missing_key(version) == wants_equal
 
     def is_exclusive(self, condition: VersionCondition) -> bool:
-        """Returns whether a successful write makes its own condition false, so that a second such write must fail."""
+        """Returns whether only one of several writes with this precondition can succeed.
+
+        For example, after "write if the version is 3" succeeds, the version is no longer 3, so a second such write must
+        fail.
+        """
         return condition.test in {ConditionKind.EQUALS, ConditionKind.ABSENT}
 
     def _version_means_missing_key(self, version: Hashable) -> bool:
@@ -584,7 +595,8 @@ number.
             lowest = current.at_least
         if not isinstance(lowest, int):
             # There is no previous version number to count from. After a delete, for example, some stores restart the
-            # numbering and others continue it. So the only known limit is the store's lowest version, which is 0 or 1.
+            # numbering and others continue it. So the new version can be any number from the store's first version (0
+            # or 1) upwards.
             return HiddenVersion(self.first_version)
         if is_same_value and not is_counter:
             return HiddenVersion(lowest)
@@ -662,7 +674,8 @@ number.
 def is_version_field_possibly_metadata(history: History) -> bool:
     """Returns whether the history's `version` field may be unrelated metadata, such as a schema or client version.
 
-    That is possible if nothing else suggests versioning: no write has a condition, and none was refused.
+    A conditional write, such as "put if the version is 3", would show that the field is the key's version. So would a
+    write that was rejected for a version mismatch. The answer is False if the history has either.
     """
     operations = list(history)
     layout = VersionLayout(operations)
@@ -757,7 +770,7 @@ def _only_shows_existence(op: Op, call: VersionedCall) -> bool:
 
 
 def _is_refused_without_condition(call: VersionedCall) -> bool:
-    """Returns whether the operation was refused although it has no condition."""
+    """Returns whether the store reported a failed precondition for a request that has none, such as a plain put."""
     return call.outcome is CallOutcome.REFUSED and not call.conditions
 
 

@@ -168,7 +168,7 @@ def _check_final_wait(op: Op, result: WatchResult, log: ChangeLog) -> WatchAnoma
 def _explain_incomplete_check(updates: Sequence[KeyUpdate], streams: Sequence[Stream]) -> str | None:
     """Returns the reason why the history is too incomplete to show that the watches work, or None.
 
-    For example, no watch may have delivered any change at all.
+    For example, a history proves nothing if its watches never delivered a single change.
     """
     writes = [update for update in updates if update.op.f == "write" and update.op.type == OK]
     if any(write.revision is None for write in writes):

@@ -21,7 +21,7 @@ class WorkQueue(InvariantModel):
     """A FIFO queue with at-least-once delivery: clients enqueue elements, and receive and acknowledge them.
 
     The check looks for lost elements, elements that were never enqueued, and redeliveries after an acknowledgement. The
-    first deliveries of the elements must also be in FIFO order.
+    first deliveries of the elements must also be in FIFO order. The check is exact, and not an approximation.
 
     A receive can end in four ways:
 
@@ -122,6 +122,7 @@ def _find_invalid_deliveries(
         acknowledgement = next(filter(_is_acknowledged, receives), None)
         if acknowledgement is None:
             continue
+        # An element may be delivered again until its acknowledgement completes, whatever other consumers do.
         repeats = [op for op in receives[1:] if op.invoked > _end_position(acknowledgement)]
         if repeats:
             message = (
@@ -139,8 +140,8 @@ def _find_reordering(
     The order is violated if A was enqueued before B, but B was delivered before A. Comparing such pairs is enough (see
     `checker/fast/queues.py`).
 
-    A receive that returned nil or timed out may have been sent an element after its client stopped waiting. So one
-    skipped element is tolerated for each such receive.
+    An element can seem skipped because the queue sent it to a client that had stopped waiting. So one skipped element
+    is tolerated for each receive that returned nil or timed out.
     """
 
     def enqueue_of(receive: Op) -> Op:
@@ -148,8 +149,8 @@ def _find_reordering(
 
     first_deliveries = sorted((receives[0] for receives in deliveries.values()), key=lambda op: enqueue_of(op).invoked)
     enqueue_starts = [enqueue_of(op).invoked for op in first_deliveries]
-    # earliest_from[i] is the earliest delivery in first_deliveries[i:]. With this table, one lookup shows whether any
-    # element that was enqueued later came out too early.
+    # earliest_from[i] is the delivery in first_deliveries[i:] that completed first. With this table, one lookup shows
+    # whether any element that was enqueued later came out too early.
     earliest_from = list(accumulate(reversed(first_deliveries), _first_to_complete))[::-1]
     overtaken = []
     for element, enqueue in enqueues.items():

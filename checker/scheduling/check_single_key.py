@@ -147,7 +147,8 @@ def describe_most_concurrent_window(operations: Sequence[Op], position: int) -> 
     """Describes the most concurrent part of a history, to tell the user why the search was too expensive.
 
     The history is cut into windows at the moments when no operation is running. The search handles one window at a
-    time, so the window with the most concurrent operations probably cost the most.
+    time, and carries over only the set of possible states. So the window with the most concurrent operations probably
+    cost the most.
 
     Windows that start after the event `position` are ignored. Returns "" if no window is left. `operations` must be in
     invocation order.
@@ -167,8 +168,8 @@ def describe_most_concurrent_window(operations: Sequence[Op], position: int) -> 
     if not len(window_starts):
         return ""
 
-    # Ignore the windows of overlapping operations that begin after the event `position`. Only the operations before the
-    # index `stop` are kept.
+    # Ignore the part of the history that starts after the event `position`. `stop` is the index of the first operation
+    # in that part, which begins at a moment when no other operation is running.
     stop = len(starts)
     later_window_starts = np.flatnonzero(opens_window & (starts > position))
     if len(later_window_starts):
@@ -178,7 +179,8 @@ def describe_most_concurrent_window(operations: Sequence[Op], position: int) -> 
     sizes = np.diff(np.append(window_starts, stop))
     window_ends = np.maximum.reduceat(ends[:stop], window_starts)
 
-    # Pick the window with the most operations running at once. On a tie, prefer the larger one, then the later one.
+    # Pick the part of the history with the most operations running at once. On a tie, prefer the part with more
+    # operations in total, and then the later part.
     hardest = int(np.lexsort((sizes, peak_concurrency))[-1])
     first_event = int(starts[window_starts[hardest]])
     last_event = int(window_ends[hardest])

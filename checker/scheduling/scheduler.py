@@ -83,7 +83,11 @@ class KeyScheduler:
             self._check_in_process(retries, self._divide_budget(len(retries)), hard=True, until_seconds=math.inf)
 
     def _check_each_object_once(self, checks: Sequence[KeyCheck], *, hard: bool) -> None:
-        """Checks each key once. Starts in this process, and hands the remaining keys to workers if that is slow."""
+        """Checks each key once.
+
+        The first keys are checked in this process. After `IN_PROCESS_SECONDS`, the remaining keys go to worker
+        processes, if workers can be used.
+        """
         make_share = self._divide_budget(len(checks))
         until_seconds = math.inf
         if self._worker_count != 1:

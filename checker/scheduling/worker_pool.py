@@ -2,8 +2,9 @@
 
 Each worker has a memory limit. It is killed at its deadline, because not every algorithm checks the clock.
 
-Workers are forked where that is safe (see `can_fork`), and then inherit the history. Elsewhere they start as new Python
-processes and get their operations through a pipe. This happens only if the user explicitly asked for workers.
+Workers are forked where that is safe (see `can_fork`), and then inherit the history. Where forking is unsafe, workers
+are used only if the user asked for them. They then start as new Python processes and get their operations through a
+pipe.
 
 A worker ignores Ctrl-C, which its parent handles. When the parent exits, Linux kills the worker (see PR_SET_PDEATHSIG
 in prctl(2)). On other systems, the worker exits when its pipe is closed.
@@ -91,9 +92,9 @@ def can_fork() -> bool:
 def can_use_workers(model: Model, *, requested: bool) -> bool:
     """Returns whether worker processes can be used.
 
-    Where forking is not possible, each worker starts as a new Python process, which imports the main script again. A
-    script without an `if __name__ == "__main__"` guard would then do all its work twice. So such workers are used only
-    if the user asked for workers (`requested`).
+    If forking is not possible, the user must have asked for workers explicitly (`requested`). The reason is that each
+    worker then imports the main script again. A script without an `if __name__ == "__main__"` guard would do all its
+    work twice.
     """
     if multiprocessing.current_process().daemon:
         return False  # This process is a worker itself, and daemonic processes may not have children.
@@ -212,7 +213,7 @@ class KeyWorkerPool:
         return process.exitcode or 0
 
     def _kill_overdue_workers(self, on_result: Callable[[KeyCheck], None]) -> None:
-        """Kills the workers that have missed their deadline because they did not check the clock."""
+        """Kills the workers that are still running after their deadline, since not every algorithm stops itself."""
         now = self._meter.elapsed_seconds()
         for connection, task in list(self._running.items()):
             if task.deadline_seconds is None or now < task.deadline_seconds:

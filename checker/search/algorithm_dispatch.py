@@ -1,11 +1,10 @@
 """Runs the linearizability searches on one key: in plain Python for a small history, and with numba for a large one.
 
-The depth-first and the breadth-first search each exist in both forms, because neither form suits every history. Loading
-the numba code takes a second, which is too long for a small history. Running the numba code uncompiled does not help,
-because it is then fifteen times slower than the plain Python code.
+The depth-first and the breadth-first search are each implemented twice. The numba code takes a second to load, which is
+too long for a small history. It cannot simply run uncompiled either, because it is then fifteen times slower than the
+plain Python code.
 
-The plain Python searches are also the reference in tests. The breadth-first search can return a linearization only in
-its plain Python form.
+The tests use the plain Python code as their reference. The numba breadth-first search cannot return a linearization.
 """
 
 from __future__ import annotations
@@ -40,8 +39,8 @@ class ObjectSearch:
 
     It first works out, where possible, whether each indeterminate operation took effect.
 
-    If `witness` is true, a valid outcome includes a linearization. If `large` is true, the numba-compiled searches are
-    used. A caller may set `compiled` to None to force the plain Python searches.
+    If `witness` is true, a valid outcome includes a linearization. If `large` is true, the searches are compiled with
+    numba. A caller can switch back to plain Python later by setting the attribute `compiled` to None.
     """
 
     def __init__(self, problem: Problem, meter: BudgetMeter, *, witness: bool = True, large: bool = False) -> None:
@@ -79,7 +78,7 @@ class ObjectSearch:
 
     @property
     def has_info_ops(self) -> bool:
-        """Checks whether any indeterminate operation remains whose outcome could not be inferred."""
+        """Returns whether the search still has to decide, for some indeterminate operation, if it took effect."""
         return bool((self.arrays.returned == NEVER).any())
 
     @property
@@ -91,9 +90,10 @@ class ObjectSearch:
         return bool(open_counts.max(initial=0) > SLOT_COUNT)
 
     def check_info_ops(self) -> Outcome:
-        """Returns Invalid if a read saw a value too early: before the only write of that value began.
+        """Looks for a value that was read before its only write began, where that write is indeterminate.
 
-        Only indeterminate writes, such as those that timed out, are covered. Returns `GaveUp` if there is no such read.
+        Returns `Invalid` if there is such a value. Otherwise returns `GaveUp`, because this test cannot prove a history
+        valid.
         """
         return self._refutation or GaveUp("no value was observed before its writer was invoked")
 

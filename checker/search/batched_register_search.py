@@ -8,7 +8,8 @@ A batch is linearizable if and only if every register in it is:
 
 - If each register has a valid order, then these orders, one after another, are a valid order of the batch.
 - If the batch has a valid order, then removing the other registers' operations leaves a valid order of one register.
-  This is because registers share no values, so each read sees a write to its own register.
+  Registers share no values, so each read or cas sees a write to its own register, possibly the added initial write.
+  No other update comes between that write and the read or cas, and removing operations keeps it that way.
 
 The same argument applies to any prefix of a batch. So if the search gets stuck in the fifth register, the first four
 are linearizable. The fifth is left for a separate check, and the search continues with the sixth.
@@ -102,8 +103,8 @@ def _build_batch(model: Model, objects: Sequence[SelectedOperations]) -> tuple[P
     produces = np.where(arrays.produces == NONE, NONE, state_offsets + arrays.produces)
     requires = np.concatenate([np.full(len(objects), NONE), requires])
     produces = np.concatenate([all_objects * arrays.state_count + arrays.initial_state, produces])
-    # The joined history starts with a dummy value that no operation reads. The real initial value of each register
-    # comes from the write that was added at the start of its history.
+    # Start with a dummy value that no operation reads. The dummy does not matter, because each register's part of the
+    # batch begins with an extra write of that register's initial value.
     initial_state, state_count = renumber_states(requires, produces, len(objects) * arrays.state_count)
 
     # Reserve two extra events at the start of each register's history. They are the invocation and the return of an

@@ -6,7 +6,8 @@ why it is correct. `encode_operations_as_integers.py` lists the pruning rules. `
 allocates the arrays and calls these loops.
 
 An operation is *open* from its invocation until its return. While it is open, it has a small, reusable number called
-its *slot*. A set of open operations is stored as a bit mask, in which bit i stands for the operation in slot i.
+its *slot*. A set of open operations is stored as a bit mask, in which bit i stands for the operation in slot i. The
+loops visit such a set with `lowest_set_bit(mask)`, and then clear that bit with `mask &= mask - 1`.
 
 Indeterminate operations never return, so they get no slot. Identical ones, such as several timed-out write(1), form a
 *group* and are only counted.
@@ -48,14 +49,14 @@ OUT_OF_ROWS = 6  # The array of search states is full.
 # There are too many different indeterminate operations to track. Each distinct one, such as a timed-out write(7), needs
 # a column in the array `SweepMemory.moves`.
 OUT_OF_GROUPS = 7
-# A 16-bit counter would overflow, because one order uses more than MAX_COUNTER identical indeterminate operations.
+# The search tried to linearize more than MAX_COUNTER identical indeterminate operations, and cannot count that many.
 COUNTER_OVERFLOW = 8
 
 # Row indices of the array `SweepInput.by_class`. The array has one column per class, which is a set of identical
 # operations such as all write(3).
 OPEN_UPDATES = 0  # For each distinct update, such as write(3): a bit mask of the calls that are still running.
-# For each distinct operation, such as write(3): the column of `SweepMemory.moves` that counts its timed-out calls. The
-# entry is NONE if there are no such calls.
+# Identical indeterminate operations, such as all timed-out write(3), share one column of `SweepMemory.moves`. This row
+# holds the index of that column, or NONE if there is no such column.
 GROUP_MOVE = 1
 BY_CLASS_ROWS = 2
 
@@ -68,13 +69,14 @@ DONE = 1  # This column holds the bit mask of the open operations that are linea
 # just before write(2) and been overwritten at once. So write(1) is "hideable": the search can later count it as done
 # without changing the register's value.
 HIDEABLE = 2
-# This column holds a flag. It is set if the order built so far ends with an update whose value nothing has read yet.
+# This column holds a flag. It is set if the order built so far ends with a plain write or an indeterminate update whose
+# value nothing has read yet.
 UNOBSERVED = 3
 NEXT = 4  # The index of the next row in a linked list of rows.
 # The columns from here on count how many indeterminate operations of each kind the search state has linearized.
 USED = 5
-# To save memory, two columns are reused while the search discards unneeded search states. The first then flags a search
-# state as redundant. The second counts the indeterminate operations that the search state has linearized.
+# To save memory, two columns of `SweepMemory.rows` get a second use while the search discards redundant search states.
+# _IS_DOMINATED marks a state to discard. _TOTAL_USED counts the indeterminate operations that a state has linearized.
 _IS_DOMINATED = UNOBSERVED
 _TOTAL_USED = NEXT
 
@@ -82,15 +84,14 @@ _TOTAL_USED = NEXT
 #
 # Each of the first `SLOT_COUNT` columns describes one running operation. Each further column describes a group of
 # identical indeterminate operations. A variable named `move` holds a column index.
-# This row holds a number that identical operations share, such as all write(3). It is NONE in an unused column.
-CLASS = 0
+CLASS = 0  # An ID that identical operations share, such as all calls of write(3). It is NONE in an unused column.
 RETURN = 1  # The position of an open operation's return.
-# This row holds, for each update, a bit mask of the running updates that must be linearized before it. For example, of
-# two concurrent calls of write(1), the call that returns earlier must go first.
+# For each update, a bit mask of the running updates that must be linearized before it. Two concurrent calls of write(1)
+# are interchangeable, so the search saves work by putting the call that returns earlier first.
 GOES_AFTER = 2
 KIND = 3  # For indeterminate operations: whether they are plain writes or other updates, as an `OpKind`.
-# This row counts identical indeterminate operations, such as the timed-out calls of write(1) so far. A call stops
-# counting once every search state has linearized it.
+# How many calls of one indeterminate operation, such as a timed-out write(1), have been invoked so far. Calls that are
+# linearized in every order that the search still considers are no longer counted.
 AVAILABLE = 4
 MOVE_ROWS = 5
 
@@ -98,13 +99,12 @@ NO_MOVE = -1
 
 # Row indices of the array `SweepMemory.states`, which is used only for registers and similar models.
 #
-# The array has one column per register value. The column records which operations need the register to hold that value,
-# as a read of 1 needs 1. An extra last column stands for all values that no operation needs any more.
-# For each register value: a bit mask of the running operations that need the register to hold that value.
-REQUIRED_BY_OPEN = 0
-# How many of the indeterminate operations invoked so far expect this value, as cas(1, 2) expects 1.
+# The array tracks which operations expect each register value. For example, a read of 1 expects the value 1. There is
+# one column per value, and one last column for all values that no operation expects any more.
+REQUIRED_BY_OPEN = 0  # A bit mask of the running operations that expect the register to hold a given value.
+# How many of the indeterminate operations invoked so far expect a given value. For example, cas(1, 2) expects 1.
 REQUIRED_BY_INFO = 1
-REQUIRED_BY_FUTURE = 2  # How many operations later in the history expect this value, as a read of 1 expects 1.
+REQUIRED_BY_FUTURE = 2  # How many operations later in the history expect this value. For example, cas(1, 2) expects 1.
 STATE_ROWS = 3
 
 # Indices into the array `SweepMemory.scalars` for the settings that the Python caller provides.
@@ -117,12 +117,12 @@ DOMINANCE = 4
 MERGING = 5
 RELAXED = 6  # 1 for an approximate search, in which one indeterminate operation may take effect any number of times.
 BEAM_WIDTH = 7  # The number of search states that a beam search keeps, or 0 for an exhaustive search.
-CAPACITY = 8  # The maximum number of search states that can be held between two events.
-# Indices into `SweepMemory.scalars` for the progress of the sweep. Each comment describes the entry at that index.
+CAPACITY = 8  # The maximum number of partial linearizations that the search can carry from one event to the next.
+# The next entries of the array `SweepMemory.scalars` record how far the search has got.
 EVENT = 9  # This entry holds the index of the current event.
 PHASE = 10  # How far the current return event has been processed: NOT_STARTED, _EXTENDING or _PRUNING.
 FRONTIER_SIZE = 11
-REACHED_COUNT = 12  # How many search states have been found so far that include the operation that is now returning.
+REACHED_COUNT = 12  # How many ways to linearize the returning operation the search has found so far.
 QUEUE_SIZE = 13
 CURSOR = 14  # The index of the next search state to process, so that the search can resume after a pause.
 GENERATION = 15  # Hash table entries carry this number, so incrementing it empties the hash tables at no cost.
@@ -132,8 +132,8 @@ STEPS = 16  # The steps taken in this call of `run_frontier_sweep`.
 OPEN = 17
 READERS = 18
 BLIND_WRITES = 19
-# Index of a bit mask in `SweepMemory.scalars`, used only for registers and similar models. The mask has the running
-# operations that can succeed whatever value the register holds, such as plain writes.
+# The entry at this index is a bit mask of the running operations that are always legal, such as plain writes. It is
+# used only for registers and similar models.
 UNCONDITIONAL = 20
 # Indices into `SweepMemory.scalars` that tell the caller which state transition the model must compute.
 MISSING_STATE = 21
@@ -229,8 +229,8 @@ def run_frontier_sweep(
         if status != CONTINUE:
             return status
         scalars[EVENT] += 1
-        # Count the work against the budget. An event usually loops once over all search states, so it costs one step
-        # plus one more for every 16 search states.
+        # Add to the work counter, which decides when the search pauses. Handling an event takes longer if there are
+        # more search states, so count 1 per event, plus 1 per 16 search states.
         scalars[STEPS] += 1 + (scalars[FRONTIER_SIZE] >> 4)
         if scalars[STEPS] >= max_steps:
             return PAUSED
@@ -242,7 +242,10 @@ def run_frontier_sweep(
 
 @compile_numba_helper
 def _process_invocation(inputs: SweepInput, memory: SweepMemory, index: int) -> int:
-    """Processes the invocation of an operation that later returns, and assigns it a bit (slot) in the bit masks."""
+    """Processes the invocation of an operation that later returns.
+
+    Sets of running operations are stored as bit masks. The new operation gets the lowest free bit, called its slot.
+    """
     scalars, moves = memory.scalars, memory.moves
     if scalars[OPEN] == (1 << SLOT_COUNT) - 1:
         return OUT_OF_SLOTS
@@ -449,7 +452,10 @@ def _discard_used_info_ops(memory: SweepMemory, by_class: Int64Array) -> None:
 
 @compile_numba_helper
 def _start_closure(memory: SweepMemory, target: int) -> bool:
-    """Begins the work on a return event by queueing the current search states. Returns False if the arrays are full."""
+    """Queues the partial linearizations that still have to be extended to include the returning operation.
+
+    Those that already include it are saved for the next event. Returns False if there is no room to store them all.
+    """
     scalars, rows = memory.scalars, memory.rows
     bit = 1 << target
     scalars[GENERATION] += 1
@@ -461,9 +467,9 @@ def _start_closure(memory: SweepMemory, target: int) -> bool:
         if not done & bit:
             if not _enqueue_path(memory, state, done, hideable, 0, row, NO_MOVE):
                 return False
-            # A write that returns now may also have happened earlier, just before a concurrent write that overwrote it.
-            # If the bit mask `hideable` allows this, also keep a search state in which the write is done and the value
-            # is unchanged.
+            # The returning write may also have happened earlier, and been overwritten at once by a concurrent write.
+            # The mask `hideable` lists the writes for which this is possible. For those, also record a search state in
+            # which the write is linearized but the register keeps its value.
             if not hideable & bit:
                 continue
         if not _record_reached_configuration(memory, state, done | bit, hideable, bit, row, NO_MOVE):
@@ -500,9 +506,9 @@ def _extend_path(memory: SweepMemory, row: int, target: int) -> int:
     scalars, rows, moves = memory.scalars, memory.rows, memory.moves
     candidates = scalars[OPEN] & ~rows[row, DONE] & ~scalars[READERS]
     if rows[row, UNOBSERVED]:
-        # Nothing has read the value of the last update yet, so do not try writes that would overwrite it. Such an order
-        # needs no separate try. The search can apply the overwriting write alone, and later insert the unread write
-        # just before it.
+        # Do not try to overwrite a value that nothing has read yet. For example, skip write(2) directly after write(1).
+        # This loses no valid order, because the search also tries write(2) alone, and can later insert write(1) just
+        # before it.
         candidates &= ~scalars[BLIND_WRITES]
     updates = _filter_legal_slots(memory, rows[row, STATE], candidates)
     if updates == UNKNOWN:
@@ -528,7 +534,10 @@ def _extend_path(memory: SweepMemory, row: int, target: int) -> int:
 
 @compile_numba_helper
 def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
-    """Appends one operation (`move`) to a partial linearization and stores it, unless it is illegal or pruned."""
+    """Tries to extend a partial linearization by one operation (`move`), and stores the result.
+
+    Nothing is stored if the operation is illegal at this point, or if a pruning rule shows that it need not be tried.
+    """
     scalars, rows, moves = memory.scalars, memory.rows, memory.moves
     state, done, hideable = rows[row, STATE], rows[row, DONE], rows[row, HIDEABLE]
     is_info = move >= SLOT_COUNT
@@ -560,14 +569,17 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
     if is_blind:
         next_hideable |= scalars[BLIND_WRITES] & ~next_done
     if is_info and next_state == state and next_hideable == hideable:
-        # Skip an indeterminate operation that would achieve nothing.
+        # Skip an indeterminate operation that changes neither the value nor the mask `hideable`. That mask lists the
+        # running writes that may already have happened and been overwritten.
         #
-        # A write can be useful even if it leaves the value unchanged, because it can overwrite a concurrent write. For
-        # example, a register holds 1, and three calls overlap: write(2), cas(1, 3) and a timed-out write(1). A later
-        # read returns 3. The only valid order is write(2), write(1), cas(1, 3). To find it, the search first applies
-        # write(1), and later inserts write(2) just before it. The mask `hideable` records that this insertion is
-        # possible, so the mask must be unchanged too.
+        # A write that keeps the value can still be needed to overwrite a concurrent write. For example, a register
+        # holds 1, and three calls overlap: write(2), cas(1, 3) and a timed-out write(1). A later read returns 3. The
+        # only valid order is write(2), write(1), cas(1, 3). The search finds it by applying write(1) first, which adds
+        # write(2) to `hideable`.
         return CONTINUE
+    # Skip a plain write or an indeterminate update if nothing could read its value next. This loses no valid order. The
+    # write can still be inserted later, just before the write that overwrites it. The indeterminate update can be left
+    # out entirely.
     if is_unobserved and move != target:
         has_observer = _can_any_op_observe_state(memory, next_state, done)
         if has_observer == UNKNOWN:
@@ -597,11 +609,7 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
 def _can_any_op_observe_state(memory: SweepMemory, state: int, done: int) -> int:
     """Returns 1 if an operation that looks at the value, such as a read or a cas, could come next. Otherwise returns 0.
 
-    The search uses the answer to skip writes whose value nothing would read. Skipping is safe, because the search can
-    still add such a write later, just before the write that overwrites it. A write that timed out can also be left out
-    entirely.
-
-    Returns UNKNOWN if a result of the model is not in the cache. The Python caller must then add it.
+    Returns UNKNOWN if the Python caller must first compute a state transition that is not cached yet.
     """
     scalars, moves = memory.scalars, memory.moves
     observers = _filter_legal_slots(memory, state, scalars[OPEN] & ~done & ~scalars[BLIND_WRITES])
@@ -623,9 +631,10 @@ def _can_any_op_observe_state(memory: SweepMemory, state: int, done: int) -> int
 
 @compile_numba_helper
 def _look_up_transition(memory: SweepMemory, state: int, op_class: int) -> int:
-    """Returns the model's state after an operation of `op_class` in `state`, from the cached transitions.
+    """Looks up the state that follows when an operation is applied to `state`, in the cache of the model's results.
 
-    On a cache miss this returns UNKNOWN, and notes both arguments so that the Python caller can ask the model.
+    `op_class` is a number that identifies the operation, such as write(3). On a cache miss, this returns UNKNOWN and
+    saves both arguments, so that the Python caller can ask the model.
     """
     next_state = look_up_next_state(memory.steps, state, op_class)
     if next_state == UNKNOWN:
@@ -638,7 +647,7 @@ def _look_up_transition(memory: SweepMemory, state: int, op_class: int) -> int:
 def _filter_legal_slots(memory: SweepMemory, state: int, slots: int) -> int:
     """Takes a bit mask of running operations (`slots`), and returns the mask of those that are legal in `state`.
 
-    Returns UNKNOWN if a result of the model is not in the cache. The Python caller must then add it.
+    Returns UNKNOWN if the Python caller must first ask the model about one of the operations.
     """
     if memory.scalars[HAS_ASSIGNMENT_FORM]:
         return int(slots & (memory.states[REQUIRED_BY_OPEN, state] | memory.scalars[UNCONDITIONAL]))
@@ -720,11 +729,12 @@ def _enqueue_path(
 
 @compile_numba_helper
 def _is_redundant_path(scalars: Int64Array, rows: Int64Array, other: int, row: int) -> bool:
-    """Returns whether the partial linearization `row` is redundant, because a queued one is at least as good.
+    """Returns whether the partial linearization `row` can be dropped, because the queue has one that is as good.
 
-    `other` is the start of a linked list of queued candidates. They differ from `row` only in how many indeterminate
-    operations they have used up. A candidate is at least as good if it has used no more of any kind than `row` has. If
-    the setting FEWEST_USED is off, only an exact duplicate counts.
+    `other` starts a linked list of entries that differ from `row` only in which indeterminate operations they include.
+    An entry is as good if it includes only a subset of those in `row`, because it can still add the rest later.
+
+    If the setting FEWEST_USED is off, only an exact duplicate counts.
     """
     while other != NONE:
         if scalars[FEWEST_USED]:
@@ -780,8 +790,8 @@ def _write_row(
     # Copy the parent's counts of how many indeterminate operations have been linearized.
     for word in range(USED, rows.shape[1]):
         rows[row, word] = rows[parent, word]
-    # If the added operation is indeterminate, count it as used up. The approximate search (RELAXED) does not count,
-    # because it lets such an operation take effect any number of times.
+    # An indeterminate operation can take effect only once, so record that it has been used. The approximate search
+    # (RELAXED) skips this step, because it lets such an operation take effect any number of times.
     if move >= SLOT_COUNT and not scalars[RELAXED]:
         _add_to_used_info_op_count(rows, row, move - SLOT_COUNT, 1)
 
@@ -828,15 +838,16 @@ def _add_to_used_info_op_count(rows: Int64Array, row: int, group: int, count: in
 
 @compile_numba_helper
 def _has_used_no_more_info_ops(rows: Int64Array, row: int, other: int) -> bool:
-    """Compares two search states by how many indeterminate operations of each kind they have linearized.
+    """Returns whether search state `other` has linearized all the indeterminate operations that state `row` has.
 
-    Returns True if no count of `row` exceeds the same count of `other`.
+    Identical operations are only counted. For example, if `row` has linearized two timed-out calls of write(1), then
+    `other` needs at least two.
     """
     top_bits = uint64(_COUNTER_TOP_BITS)
     for word in range(USED, rows.shape[1]):
-        # One subtraction compares the four 16-bit counters in a 64-bit word. For each counter, it computes 0x8000 +
-        # (the count of `other`) - (the count of `row`). Counts are below 0x8000, so this never borrows from the next
-        # counter. The result keeps its top bit, 0x8000, unless `row` has the larger count.
+        # Each 64-bit word packs four 16-bit counters, and one subtraction compares all four. To compare counts a and b,
+        # compute 0x8000 + a - b. The top bit (0x8000) stays set exactly if a >= b. Counts are below 0x8000, so the
+        # subtraction never borrows from the next counter.
         if ((uint64(rows[other, word]) | top_bits) - uint64(rows[row, word])) & top_bits != top_bits:
             return False
     return True
@@ -851,13 +862,15 @@ def _dominates(scalars: Int64Array, rows: Int64Array, strong: int, weak: int) ->
     """
     done, hideable, weak_done = rows[strong, DONE], rows[strong, HIDEABLE], rows[weak, DONE]
     differing = done ^ weak_done
-    # The search states `strong` and `weak` must have linearized the same operations, with two exceptions. `strong` may
-    # have linearized extra reads. It may also lack a write, if it can still treat that write as done and already
-    # overwritten.
+    # To replace the search state `weak`, the state `strong` must have linearized the same operations, with two
+    # exceptions:
+    # - `strong` may have linearized extra reads.
+    # - `strong` may lack a write that it can still insert earlier, just before another write that overwrites it.
     if differing & ~((differing & hideable & ~done) | (differing & done & scalars[READERS])):
         return False
-    # A search state may be able to treat a pending write as done and already overwritten (the column HIDEABLE). If
-    # `weak` has this option for a write that `strong` has not linearized either, then `strong` needs the option too.
+    # To replace the search state `weak`, the state `strong` must keep all its options. One option is to insert a
+    # running write earlier, just before a write that overwrites it (HIDEABLE). Check this for each write that neither
+    # state has linearized.
     if rows[weak, HIDEABLE] & ~weak_done & ~done & ~hideable:
         return False
     return _has_used_no_more_info_ops(rows, strong, weak)
@@ -884,7 +897,8 @@ def _drop_dominated_configurations(
         if scalars[STEPS] >= max_steps:
             return False
         row = start + scalars[CURSOR]
-        # Only search states with the same model state are compared. The hash table has a linked list of them.
+        # A search state can make another one redundant only if the object has the same value in both. So use the hash
+        # table to find the linked list of the search states that have this value.
         bucket = hash_int(rows[row, STATE]) & mask
         head = NONE
         while hash_tables[_REACHED_TABLE, bucket] >> _ROW_BITS == generation:
@@ -897,7 +911,7 @@ def _drop_dominated_configurations(
         if not _mark_dominated_configurations(scalars, rows, row, head):
             hash_tables[_REACHED_TABLE, bucket] = generation << _ROW_BITS | row
         scalars[CURSOR] += 1
-        # Count one step against the budget for every 16 search states.
+        # Add 1 to the work counter for every 16 rows processed. The counter decides when the search pauses.
         scalars[STEPS] += scalars[CURSOR] & 15 == 0
     destination = start
     for row in range(start, end):
@@ -911,10 +925,10 @@ def _drop_dominated_configurations(
 
 @compile_numba_helper
 def _mark_dominated_configurations(scalars: Int64Array, rows: Int64Array, row: int, other: int) -> bool:
-    """Compares the search state `row` with each one in a linked list, and marks the redundant ones.
+    """Compares the partial linearization `row` with those in a linked list, and marks any that are redundant.
 
-    A search state A is redundant if every order of the remaining operations that works from A also works from another
-    search state. The list starts at `other`. Returns True if `row` itself is redundant.
+    A is redundant if there is a B that can be continued in every way that A can. The list starts at `other`. Returns
+    True if `row` itself is redundant.
     """
     comparisons = 0
     while other != NONE and comparisons < _MAX_COMPARISONS:

@@ -55,7 +55,8 @@ def parse_cell_value(cell: Any) -> Any:
     if not isinstance(cell, str):
         return cell
     text = unicodedata.normalize("NFC", cell).replace("\u00a0", " ").strip()
-    # Input methods for other scripts produce full-width digits and the Unicode minus sign.
+    # Numbers typed on a Chinese or Japanese keyboard may have full-width digits or a Unicode minus sign. Convert these
+    # characters to ASCII.
     number_text = unicodedata.normalize("NFKC", text).replace("\u2212", "-")
     if _GROUPED_DIGITS.fullmatch(number_text):
         digits = re.sub(r"[^0-9-]", "", number_text)

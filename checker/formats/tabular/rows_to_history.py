@@ -137,7 +137,7 @@ class ResultFields:
     """Handles events that record the response in a separate field such as `result`, instead of in `value`.
 
     The checker expects the response in a completion's `value`. For example, add(1) may complete with {"value": 1,
-    "result": 5}. Here `value` only repeats the argument, so it is replaced with 5.
+    "result": 5}. Here `value` only repeats the argument, so it is replaced with 5. Table rows follow the same rule.
     """
 
     def __init__(self) -> None:
@@ -175,8 +175,8 @@ def reject_unrecognized_value_field(events: Sequence[Mapping[str, Any]]) -> None
         candidates = [event for event in events if event.get("f") == f and event.get("type") in {None, event_type}]
         if any("value" in event for event in candidates):
             continue
-        # Look for an unknown field that may hold the missing value. Skip fields that also occur in other kinds of
-        # operation which do have a `value`, because such a field must serve another purpose.
+        # These events have no `value` field, so look for an unknown field that may hold the value. If other kinds of
+        # operation have a field in addition to `value`, that field has a different purpose, so skip it.
         other_functions = functions_with_values - {f}
         unrelated_names = set(chain.from_iterable(event for event in events if event.get("f") in other_functions))
         for name in chain.from_iterable(candidates):
@@ -271,8 +271,9 @@ class _TableReader:
         self._columns, self._extra_columns = assign_column_roles(header, [row.cells for row in rows])
         self._header_text = ", ".join(str(cell) for cell in header if normalize_cell(cell))
         self._warnings: list[str] = []
-        # Look for a result column in the header, because `self._columns` omits empty columns, and all results may be
-        # nil. Do not count a column named "result" that only holds statuses such as "ok".
+        # Find out whether the table has a result column. If all results are nil, that column is empty and is missing
+        # from `self._columns`, so search the header instead. A column named "result" does not count if it only holds
+        # statuses such as "ok".
         result_positions = {position for position, name in enumerate(header) if is_result_column_name(str(name))}
         if "type" in self._columns:
             result_positions.discard(self._columns["type"].position)
@@ -322,8 +323,9 @@ class _TableReader:
             or not self._has_http_statuses(result)
         ):
             return False
-        # The table has no value column, so the numbers in the result column may be the values that reads returned.
-        # Treat them as HTTP statuses only if another, unrecognized column could hold those values.
+        # A result of 200 could be an HTTP status, or the value that a read returned. If the table has no value column,
+        # the values must be somewhere else. So assume HTTP statuses only if there is also a column with an unknown
+        # name.
         if value is None:
             codes = {status_code(row.cells[result.position]) for row in self._rows} - {None}
             has_unknown_column = not all(is_known_column_name(column.name) for column in self._extra_columns)

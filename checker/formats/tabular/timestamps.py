@@ -1,8 +1,9 @@
 """Converts times to integer nanoseconds. A time may be a number in any unit, a date with a time, or a time of day.
 
-The unit of a Unix timestamp is inferred from its magnitude, separately for each value, because clients in different
-languages use different units. All other numbers in a history share one unit. No digits are dropped, so consecutive
-events keep their order.
+A history may mix Unix timestamps in different units, because its clients may be written in different languages. So the
+unit of each Unix timestamp is inferred from its size. Numbers that are not Unix timestamps must all use the same unit.
+
+No digits are dropped, so events keep their order.
 """
 
 from __future__ import annotations
@@ -68,7 +69,10 @@ _MAX_COUNTER_STEP = 4
 
 
 class TimestampKind(StrEnum):
-    """Only timestamps of the same kind can be compared. The values appear in error messages."""
+    """The ways in which a time can be written. Two times can be compared only if they are written in the same way.
+
+    Error messages use the strings below to name each way.
+    """
 
     NUMBER = "numbers"
     TIME_OF_DAY = "times of day"
@@ -81,10 +85,12 @@ Timestamp: TypeAlias = tuple[TimestampKind, Decimal]
 
 
 class TimeUnit(NamedTuple):
-    """The unit of numeric times.
+    """The unit of a history's numeric times, such as milliseconds.
 
-    `nanoseconds` is None if all times are Unix timestamps, each in the unit that its magnitude implies. `guessed_name`
-    is set if the unit is only a guess that the user should be warned about.
+    `nanoseconds` is the length of the unit. It is None for Unix timestamps, whose unit is inferred separately for each
+    number.
+
+    If the unit is only a guess, `guessed_name` holds its name for a warning to the user.
     """
 
     nanoseconds: int | None = 1
@@ -120,21 +126,21 @@ def infer_time_unit(numbers: npt.NDArray[Any], *, has_decimal_point: bool = Fals
     mean_interval = (numbers.max() - numbers.min()) / len(numbers)
     could_be_seconds = mean_interval < _MAX_PLAUSIBLE_INTERVAL_SECONDS
     too_fast_for_nanoseconds = mean_interval < _MIN_PLAUSIBLE_INTERVAL_NS
-    # Times with a fractional part suggest seconds. So do times written as 1.0 and 2.0, unless the events would then be
-    # implausibly far apart.
+    # Times such as 1.25 are probably in seconds. Times such as 1.0 and 2.0 are treated the same way, unless the events
+    # would then be implausibly far apart.
     is_fractional = has_decimal_point and bool(could_be_seconds or np.any(numbers % 1))
 
     epoch_units = set(np.unique(_epoch_units_ns(numbers)).tolist())
     if 0 not in epoch_units:
-        # Every number looks like a Unix timestamp, but it could also be nanoseconds since boot. For example,
-        # 1,700,000,000 is a Unix time in seconds, or 1.7 s of uptime. Timestamps in microseconds or nanoseconds are
-        # trusted, because an uptime would take weeks to grow that large.
+        # The numbers may be Unix times, or nanoseconds since boot. For example, 1,700,000,000 is either a Unix time in
+        # seconds or 1.7 s of uptime. So Unix times in seconds or milliseconds need more evidence. Those in microseconds
+        # or nanoseconds do not, because an uptime would take weeks to grow that large.
         is_unambiguous = len(epoch_units) > 1 or epoch_units <= {_MICROSECOND, 1}
         if is_unambiguous or is_fractional or too_fast_for_nanoseconds:
             return TimeUnit(nanoseconds=None)
     if is_fractional and could_be_seconds:
-        # Times with fractions could be seconds or milliseconds, and seconds are assumed. Warn the user about this
-        # guess, unless milliseconds would put the events impossibly close together.
+        # A time such as 1.25 could be in seconds or milliseconds. Assume seconds, and warn the user about the guess.
+        # Skip the warning if milliseconds are ruled out because they would imply too many events per second.
         if mean_interval * _MILLISECOND < _MIN_PLAUSIBLE_INTERVAL_NS:
             return TimeUnit(_SECOND)
         return TimeUnit(_SECOND, "seconds")
@@ -201,9 +207,9 @@ def reject_thousands_separators(timestamps: Iterable[Timestamp | None]) -> None:
 
 
 def find_time_with_possible_thousands_separator(cells: Iterable[Any]) -> str | None:
-    """Detects times that all look like 1.500, which may mean 1.5 or 1500.
+    """Checks whether all times are written like 1.500, which may mean either 1.5 or 1500.
 
-    Returns the first of them as an example for the message to the user, or None if some time has another form.
+    If so, returns the first time, as an example to show to the user. Otherwise returns None.
     """
     texts = [str(cell).strip() for cell in cells if normalize_cell(cell) and not is_never_returned_sentinel(cell)]
     if texts and all(map(_THOUSANDS_WITH_POINT.fullmatch, texts)):
@@ -296,9 +302,9 @@ class LateFractionError(Exception):
 
 
 class EventTimes:
-    """Converts the times of events to integer nanoseconds if any of them is fractional or a string.
+    """Converts event times such as 1.25 or "12:00:01" to integer nanoseconds while a history is being read.
 
-    If all times are integers, they are left unchanged, and `scale_to_nanoseconds` converts them afterwards.
+    This class does not convert a history whose times are all integers. `scale_to_nanoseconds` does that later.
     """
 
     def __init__(self, events: NumberedEvents, lookahead: int | None = LOOKAHEAD_EVENTS) -> None:

@@ -115,7 +115,11 @@ class _Cell(NamedTuple):
 
 
 def _iter_xlsx_cells(sheet: bytes) -> Iterator[_Cell]:
-    """Yields the filled cells. A row or cell without a reference follows the one before it."""
+    """Yields the filled cells of a sheet.
+
+    The XML may omit the address of a cell (such as "B7") or of a row. That cell or row then comes right after the
+    previous one.
+    """
     row = column = 0
     for tag in input_limits.iter_with_budget_checks(_XLSX_TAG.finditer(sheet)):
         reference = _XLSX_REFERENCE.search(tag[2])
