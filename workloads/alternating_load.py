@@ -30,7 +30,7 @@ MIN_OPS_PER_SECOND = 20.0
 class AlternatingLoad:
     """Generates load for one of two concurrent benchmark runs, which take turns so that only one is busy at a time.
 
-    During its turns, the run first measures latency and then throughput. Afterwards it switches to its regular load.
+    The early turns measure latency, and the later ones throughput. After the last turn, the regular load begins.
 
     Args:
         closed_loop: Generates the operations during this run's turns.

@@ -36,10 +36,11 @@ RELAXED_INCONCLUSIVE = "valid if indeterminate operations could take effect any 
 """The reason for giving up when a relaxed sweep reaches the end of the history."""
 
 # A configuration is the tuple (state, done, hideable, used):
-# - `state` is the state of the model.
+# - `state` is the state of the model, such as the value of a register.
 # - `done` is the bit mask of the running operations that are already linearized.
-# - `hideable` is the bit mask of the running writes that may have been overwritten before anything saw them. The search
-#   can still insert such a write just before the write that overwrote it, without changing `state`.
+# - `hideable` is the bit mask of the running writes that may already have been overwritten. For example, write(1) and
+#   write(2) run concurrently, and write(2) is linearized. The order write(1), write(2) would give the same state. So
+#   write(1) can be added to the order afterwards, without changing `state`.
 # - `used` counts the indeterminate operations that are linearized. Identical operations share one counter.
 _Configuration = tuple[int, int, int, tuple[int, ...]]
 """One way in which the operations so far could have been linearized."""
@@ -52,13 +53,14 @@ class Reductions(NamedTuple):
 
     # Skip the orders in which a write is overwritten before any operation sees it.
     hidden_writes: bool = True
-    # Of two equivalent updates, such as two write(1), linearize the one that returns first before the other.
+    # If two identical updates are concurrent, such as two write(1), linearize them in the order of their returns.
     earliest_first: bool = True
-    # If two search paths reach the same point, keep only the one that linearized fewer indeterminate operations.
+    # Drop a partial linearization if it differs from another only by containing extra indeterminate operations. The
+    # other one can still linearize those operations later, so it has more options.
     fewest_used: bool = True
     dominance: bool = True  # Drop a search state if another search state allows all of the same continuations.
-    # Merge search states that differ only in a register value that no remaining read or cas expects.
-    # Only the compiled search implements this rule.
+    # Treat all register values as one value if no remaining read or cas expects them. This shrinks the search. Only the
+    # compiled search implements this rule.
     merging: bool = True
 
 
@@ -106,20 +108,20 @@ class Sweep:
         self.width = width
         self.relaxed = relaxed
         self.reductions = reductions
-        # Identical indeterminate operations, such as all timed-out write(3), form a class. This list names the classes.
-        # In a search state, `used[i]` counts the linearized operations of the class `info_classes[i]`.
+        # One entry for each distinct indeterminate operation. For example, all timed-out write(3) share one entry. The
+        # search counts how many of each it has linearized, in tuples (`used`) that have the same order as this list.
         self.info_classes = list(problem.info_ops_by_class)
         # Counts the indeterminate operations invoked so far, separately for each class of identical operations.
         self.available = dict.fromkeys(self.info_classes, 0)
         self.bits: dict[int, int] = {}  # Maps the index of each open operation to its bit in the bit masks.
         # Maps the index of each running read-only operation to its bit in the bit masks.
         self.readers: dict[int, int] = {}
-        # Maps the index of each open operation that may change the state to its bit in the bit masks.
+        # The running updates, such as writes and cas operations. Maps each one's index to its bit in the bit masks.
         self.updates: dict[int, int] = {}
         self.blind_bits = 0  # The bit mask of the open writes that ignore the old state (blind writes).
         self.frontier: dict[_Configuration, Trail | None] = {(0, 0, 0, (0,) * len(self.info_classes)): None}
-        # The model states that the search visited while it processed the latest return. The set is normally replaced at
-        # every return. After the event index `watched_from`, each return adds to the set instead.
+        # Holds every state of the model that the search reached while it processed the latest return event. The set
+        # normally starts empty at each return. After the event index `watched_from`, it keeps growing instead.
         self.visited_states: set[int] = set()
         self._watched_from = watched_from
 
@@ -236,18 +238,20 @@ class Sweep:
         _, done, hideable, used = strong
         _, weak_done, weak_hideable, weak_used = weak
         differing = done ^ weak_done
-        # Both search states must have linearized the same running operations, with two exceptions.
+        # `strong` can replace `weak` only if both have linearized the same running operations, with two exceptions:
         # - `strong` may have linearized extra reads, because a read changes nothing.
-        # - `strong` may lack a write if it can still insert that write just before one that overwrites it (`hideable`).
-        #   Then `strong` can either catch up with `weak` or use the write later.
+        # - `strong` may lack a write that is in its `hideable` mask. It can add such a write at any time without
+        #   changing the state, because another write may have overwritten it.
         if differing:
             reader_bits = sum(self.readers.values())
             if differing & ~((differing & hideable & ~done) | (differing & done & reader_bits)):
                 return False
-        # If `weak` can still treat a pending write as already overwritten, `strong` must have that option too.
+        # `strong` can replace `weak` only if it has all the options that `weak` has. One such option is to treat a
+        # running write as already overwritten. `hideable` lists the writes for which that is possible.
         if weak_hideable & ~weak_done & ~done & ~hideable:
             return False
-        # `strong` must have at least the same indeterminate operations left, so that it can repeat what `weak` does.
+        # Each indeterminate operation can take effect only once. So the search state `strong` can replace the search
+        # state `weak` only if it has not linearized more copies of any indeterminate operation.
         return all(count <= weak_count for count, weak_count in zip(used, weak_used, strict=True))
 
 
@@ -256,11 +260,11 @@ def _count_info_ops_used(configuration: _Configuration) -> int:
 
 
 class _Path(NamedTuple):
-    """A partial linearization that the search still has to extend before it can get past the current return event."""
+    """A partial linearization that is still being extended, because it lacks the operation that has just returned."""
 
     configuration: _Configuration
-    # True if no operation has seen the effect of the last update in this partial linearization. This is tracked only
-    # for updates that are unconditional writes or are indeterminate.
+    # True if this partial linearization ends with an unconditional write or an indeterminate operation, and no read has
+    # seen the result yet.
     is_unobserved: bool
     trail: Trail | None
 
@@ -275,9 +279,10 @@ class _Closure:
         self.sweep = sweep
         self.target = target  # The index of the operation whose return event is being processed.
         self.target_bit = sweep.bits[target]
-        # The search states that are possible after the return, each with the order that led to it.
+        # The result: each search state in which `target` is linearized, mapped to one order of operations that reaches
+        # it.
         self.reached: dict[_Configuration, Trail | None] = {}
-        self.states: set[int] = set()  # All model states that the search visited while processing this return.
+        self.states: set[int] = set()  # Every state of the model that the search has tried so far for this event.
         self._queue: list[_Path] = []
         self._queued_used_counts: dict[tuple[int, int, int, bool], list[tuple[int, ...]]] = {}
         self._has_observer_cache: dict[tuple[int, int], bool] = {}
@@ -298,8 +303,8 @@ class _Closure:
                 self._record_reached_configuration(configuration, trail)
                 continue
             if hideable & bit:
-                # The write that returns now may have been overwritten by a concurrent write that is already linearized.
-                # So one option is to insert it just before that other write, which leaves the current state unchanged.
+                # Another write was linearized while this write was running. So this write may have taken effect just
+                # before the other one, which overwrote it. Record that possibility, in which the state stays the same.
                 self._record_reached_configuration((state, done | bit, hideable, used), (trail, ~self.target))
             self._enqueue_path(_Path(configuration, is_unobserved=False, trail=trail))
         max_beam_paths = BEAM_PATHS_PER_CONFIGURATION * sweep.width
@@ -326,8 +331,8 @@ class _Closure:
     def _enqueue_path(self, path: _Path) -> None:
         """Queues a partial linearization to be extended later, unless it is redundant.
 
-        It is redundant if an earlier one reached the same point and has at least the same indeterminate operations
-        left. Without this check, two indeterminate operations could lead back and forth between the same states.
+        It is redundant if it only adds indeterminate operations to a queued one, and ends in the same state. Without
+        this check, the search could loop, for example by alternating a timed-out write(1) and a timed-out write(2).
         """
         state, done, hideable, used = path.configuration
         self.states.add(state)
@@ -343,9 +348,9 @@ class _Closure:
     def _extend_by_open_updates(self, path: _Path) -> None:
         """Tries each running update as the next operation of a partial linearization.
 
-        This skips the orders in which a write is overwritten before anything sees it. For example, write(2) is not
-        tried directly after write(1). The search can still reach that order: it linearizes write(2) alone, and later
-        inserts write(1) just before it.
+        To save work, a write is not tried directly after another write that nothing has seen. Such orders are covered
+        in another way. For write(1), write(2), the search first linearizes only write(2). When write(1) returns, the
+        search inserts it just before write(2).
         """
         sweep = self.sweep
         problem = sweep.problem
@@ -373,10 +378,10 @@ class _Closure:
             )
 
     def _extend_by_info_ops(self, path: _Path) -> None:
-        """Tries each kind of indeterminate operation as the next operation of a partial linearization.
+        """Tries to extend a partial linearization by one indeterminate operation.
 
-        Identical ones, such as several timed-out write(1), lead to the same result, so only one of them is tried. An
-        indeterminate operation need not take effect at all, so it is skipped if no operation could see its effect.
+        If several are identical, such as three timed-out write(1), only one of them is tried. An operation is skipped
+        if nothing could see its effect, because an indeterminate operation need not take effect at all.
         """
         sweep = self.sweep
         problem = sweep.problem
@@ -388,10 +393,10 @@ class _Closure:
             next_state = problem.transitions.step(state, op_class)
             index = problem.info_ops_by_class[op_class][used[group]]
             is_blind = hides_writes and problem.kinds[index] == OpKind.BLIND
-            # An indeterminate operation that leaves the state unchanged is normally useless, and is skipped. The
-            # exception is a write that can undo a concurrent write. For example, a register holds 1. Then write(2),
-            # cas(1, 3) and a timed-out write(1) run concurrently. The only valid order may be write(2), write(1),
-            # cas(1, 3), although write(1) alone would change nothing.
+            # Skip an indeterminate operation that would not change the state, unless it can overwrite a running write.
+            # For example, a register holds 1, and write(2), cas(1, 3) and a timed-out write(1) are concurrent. A later
+            # read returns 3, so the cas came last. But the cas needs the value 1, so write(1) must have overwritten the
+            # 2.
             hides_a_write = is_blind and bool(sweep.blind_bits & ~(done | hideable))
             if next_state == ILLEGAL or (next_state == state and not hides_a_write):
                 continue
@@ -417,8 +422,8 @@ class _Closure:
     def _record_extended_path(self, path: _Path) -> None:
         """Stores a partial linearization that has just grown by one operation.
 
-        First, every running read that matches the new state is linearized too. If the operation whose return is being
-        processed is now linearized, the result goes into `reached`. Otherwise it is queued to grow further.
+        First, this adds every running read that returns the new value. If the linearization then contains the operation
+        `self.target`, it is finished and goes into `reached`. Otherwise it is queued to grow further.
         """
         (state, done_before, hideable, used), is_unobserved, trail = path
         done = done_before
@@ -439,8 +444,9 @@ class _Closure:
         only the order that starts with A's write. The other order adds nothing, because the two writes can swap places.
         """
         returned = self.sweep.problem.returned
-        # Two identical writes cannot always swap places. Suppose that only the write that returns first is in
-        # `hideable`, so only that write can be inserted at an earlier point. Then both orders must be tried.
+        # Two identical writes, A and B, cannot always swap places. Suppose that a third write was linearized after A
+        # began, but before B began. Then only A can be placed before the third write, as `hideable` records. In that
+        # case both orders must be tried.
         return any(
             not done & other_bit and returned[other] < returned[index] and (not hideable & other_bit or hideable & bit)
             for other, other_bit in self._updates_by_class.get(self.sweep.problem.classes[index], {}).items()
@@ -449,9 +455,9 @@ class _Closure:
     def _can_any_op_observe_state(self, state: int, done: int) -> bool:
         """Checks whether a pending operation could see the value `state`, such as a read that returns that value.
 
-        If none could, the search does not try the write that leads to `state`. That is safe for two reasons. An
-        indeterminate write need not take effect at all. A successful write can be inserted later, just before the write
-        that overwrites it.
+        If none could, the search postpones the write of that value. This misses no linearization. If the write is
+        indeterminate, it need not take effect at all. If it succeeded, the search can still place it just before
+        another write, which overwrites it.
         """
         if (state, done) not in self._has_observer_cache:
             sweep = self.sweep

@@ -23,14 +23,13 @@ _TIME_DIVISOR = 20
 
 
 def infer_operation_effects(arrays: ProblemArrays, transitions: Transitions, meter: BudgetMeter) -> ProblemArrays:
-    """Works out which operations are reads, unconditional writes or other updates, by trying each in every state.
+    """Classifies each operation as a read, an unconditional write or another update, by trying it in every state.
 
-    Where possible, this also finds the state before and after each operation, such as 1 and 2 for cas(1, 2). Returns
-    `arrays` unchanged if the model has too many states.
+    Where possible, this also finds the state before and after each operation, such as 1 and 2 for cas(1, 2). If the
+    model has too many states to try, the input is returned unchanged.
 
-    The results are safe to rely on, because this tries every state that the operations can reach, in any order and with
-    any repetition. A search can never meet another state. The transitions that a search has cached would not be enough,
-    because they cover only some of the states.
+    The classification is reliable only because it covers every state that the operations can reach. An operation that
+    changes nothing in the states seen so far could still change another state.
     """
     next_states = _explore_all_states(arrays, transitions, meter)
     if next_states is None:
@@ -49,8 +48,8 @@ def infer_operation_effects(arrays: ProblemArrays, transitions: Transitions, met
     is_assignment = (is_reader | has_one_result) & ((legal_count <= 1) | is_always_legal)
     if not is_assignment.all():
         return arrays._replace(kinds=kinds)
-    # An operation that is illegal in every state still needs an entry in `requires`, the state in which it is legal. So
-    # it gets a dummy state that never occurs.
+    # `requires` names the one state in which each operation is legal. Some operations are never legal, such as a read
+    # of a value that nobody wrote. For those, it names a dummy state that never occurs.
     unreachable_state = state_count
     only_legal_state = np.where(legal_count == 1, is_legal.argmax(axis=0), unreachable_state)
     requires = np.where(is_always_legal, NONE, only_legal_state)

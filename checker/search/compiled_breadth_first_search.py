@@ -101,17 +101,16 @@ class CompiledSweep:
         if self._width:
             return GaveUp(f"a beam of {self._width} configurations found no order")
         if self._relaxed:
-            # The history is invalid, but the operation at which the search failed is not reported as evidence. In
-            # relaxed mode, an indeterminate operation may take effect many times. So the search may have run past the
-            # first real violation without noticing it.
+            # The history is invalid, but do not blame the operation at which the search failed. This search lets each
+            # indeterminate operation take effect many times, so it may have overlooked an earlier violation.
             return Refuted()
         return Refuted((result.impossible_op,))
 
     def run(self, upto: int | None = None) -> SweepResult:
-        """Processes this object's events up to the index `upto`, or all of them by default.
+        """Runs the search through the first `upto` events, or through all events by default.
 
-        The search stops earlier if it finds a violation or grows too large. The `position` of the result counts only
-        this object's events. Raises `OutOfBudgetError`.
+        The search stops earlier if it finds a violation or grows too large. `upto` and the result's `position` count
+        only the events of the key being checked. Raises `OutOfBudgetError`.
         """
         scalars = self._memory.scalars
         event_count = len(self._input.events)
@@ -210,10 +209,10 @@ class CompiledSweep:
         scalars[kernel.GENERATION] = 0
 
     def copy_with_reader(self, index: int, state: int) -> CompiledSweep:
-        """Returns a copy of this search in which the operation at `index` is replaced by a read that returns `state`.
+        """Returns a copy of this search in which one operation is replaced by a read that returns `state`.
 
-        Running the copy shows whether the object could have had that value during the operation. The search must not
-        have reached the operation yet.
+        `index` identifies the operation, and the search must not have reached it yet. If the new read is linearizable,
+        then the object may have held that value during the operation.
         """
         inputs = self._input
         memory = copy.deepcopy(self._memory)

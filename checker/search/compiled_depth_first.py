@@ -61,9 +61,9 @@ _REHASH_CHUNK_NODES = 1 << 17
 _HASH_BYTES_PER_NODE = 20
 """An upper bound on the memory per node in `_NodeStore.buckets` and `_NodeStore.next_node`."""
 
-# A search node records how many indeterminate operations it has linearized. It has one 16-bit counter for each group of
-# identical operations, and four counters are packed into one 64-bit word. The top bit of each counter stays free, so
-# that one subtraction can compare four pairs of counters.
+# A search node counts the indeterminate operations that it has linearized, with one counter for each distinct
+# operation. Four 16-bit counters are packed into one 64-bit word. Counts use only 15 bits, because
+# `_record_visited_node` needs the top bit to compare counters quickly.
 _COUNTERS_PER_WORD = 4
 _COUNTER_BITS = 16
 _MAX_COUNTER = (1 << 15) - 1
@@ -72,30 +72,31 @@ _COUNTER_TOP_BITS = -9223231297218904064  # 0x8000800080008000 as a signed integ
 # Columns of `_EventTable.operations`.
 _CLASS = 0
 _KIND = 1
-_SLOT = 2  # This column holds the bit that represents the operation while it is open.
+_SLOT = 2  # The number of the bit that stands for this operation in the bit masks of running operations.
 _RETURN_EVENT = 3  # This column holds the index of the operation's return in `events`.
 _GROUP = 4  # For an indeterminate operation, the index of its group of interchangeable ones; otherwise -1.
 _OPERATION_COLUMNS = 5
 
-# Column indices of the `groups` array, which has one row per group of interchangeable indeterminate operations.
+# Column indices of the `groups` array. It has one row for each distinct indeterminate operation. For example, all
+# timed-out write(1) share a row, and are called a group.
 _GROUP_CLASS = 0
-# 1 if this group's indeterminate operations depend on the current state, as a cas does. 0 for unconditional writes.
+# 1 if the operation depends on the current state, as a cas does. 0 if it is an unconditional write.
 _IS_OBSERVER = 1
-_AVAILABLE = 2  # How many indeterminate operations of this group have been invoked so far.
-_USED = 3  # How many indeterminate operations of this group the current search path has linearized.
+_AVAILABLE = 2  # How many copies of this indeterminate operation have been invoked so far.
+_USED = 3  # How many copies of this indeterminate operation the search has linearized.
 _GROUP_COLUMNS = 4
 
 # Column indices of `_NodeStore.nodes`, an array with one row per visited node of the depth-first search.
 _NODE_EVENT = 0  # The index of the next return event that the search has to get past.
 _NODE_STATE = 1
 _NODE_DONE = 2
-# The counters of linearized indeterminate operations start at this column. Identical operations share a counter.
+# The remaining columns of a search node count how many times each distinct indeterminate operation is linearized.
 _NODE_USED = 3
 
 # Columns of `_NodeStore.path`.
 _PATH_NODE = 0
-# The operation that was linearized to reach this search node, called a move. A move is the operation's index. For an
-# indeterminate operation it is `-1 - g` instead, where g is the operation's row in `groups`.
+# The operation that was linearized to reach this search node. A completed operation is stored as its index. Identical
+# indeterminate operations share a row g of the array `groups`, and are stored as `-1 - g`.
 _PATH_MOVE = 1
 _PATH_TRIED = 2  # How many candidates for the next operation have been tried at this search node.
 _PATH_COLUMNS = 3
@@ -104,21 +105,22 @@ _PATH_COLUMNS = 3
 # below describes the entry at that index. An operation is open if it has been invoked and has not returned yet.
 _EVENT = 0
 _STATE = 1
-_DONE = 2  # `cursor[_DONE]` is the bit mask of the open operations that are already linearized.
+_DONE = 2  # `cursor[_DONE]` is the bit mask of the running operations that are already linearized.
 _OPEN = 3  # `cursor[_OPEN]` is the bit mask of the open operations.
 _READERS = 4  # `cursor[_READERS]` is the bit mask of the open read-only operations.
-_BLIND_WRITES = 5  # `cursor[_BLIND_WRITES]` is the bit mask of the open plain writes, which ignore the old state.
+_BLIND_WRITES = 5  # `cursor[_BLIND_WRITES]` is the bit mask of the running unconditional writes.
 _UPDATE_COUNT = 6  # This entry holds the number of open updates.
 _DEPTH = 7  # This entry holds the current depth of the search, as an index into the `path` array.
 _NODE_COUNT = 8
 _FURTHEST_EVENT = 9
-_NODES_AT_LAST_PROGRESS = 10  # The number of visited nodes when the search last reached a new event.
+# How many nodes the search had visited when it last got further in the history than ever before.
+_NODES_AT_LAST_PROGRESS = 10
 # The search gives up after visiting this many search nodes without getting any further in the history.
 _MAX_STALLED_NODES = 11
 _STEPS = 12
 _PAUSE_AT_STEPS = 13
-# When a state transition is not cached yet, this entry tells the Python caller which one to compute. It packs the state
-# and the operation's class number into one integer: `state * steps.width + op_class`.
+# Compiled code cannot call the model. When it needs the result of an operation in some state, it stores the request
+# here for the Python caller. The two numbers are packed as `state * steps.width + op_class`.
 _MISSING_KEY = 14
 # Each open operation is assigned one bit in the masks above. `cursor[_SLOT_OPS + b]` is the operation that has bit b.
 _SLOT_OPS = 15
@@ -139,7 +141,8 @@ class _NodeStore(NamedTuple):
 
     nodes: Int64Array
     buckets: Int32Array  # Each hash bucket holds the index of its newest search node, or -1 if it is empty.
-    next_node: Int32Array  # For each node, the next older node with the same key, or -1.
+    # Links the search nodes in one hash bucket. Each entry is the index of the next older node, or -1 at the end.
+    next_node: Int32Array
     path: Int32Array
 
 
@@ -197,7 +200,8 @@ def _update_open_ops(
         cursor[_SLOT_OPS + operations[index, _SLOT]] = index
     if kind == _READER:
         return
-    # Operations are indexed in invocation order, so the list of open updates is kept sorted by index.
+    # The search tries the running updates in invocation order, which is also the order of their indices. So keep the
+    # list of running updates sorted by index.
     entry = _OPEN_UPDATES + cursor[_UPDATE_COUNT]
     cursor[_UPDATE_COUNT] += change
     if change == _OPENS:
@@ -307,9 +311,9 @@ def _find_bucket(nodes: Int64Array, buckets: Int32Array, node: int) -> int:
 
 @compile_with_numba
 def _record_visited_node(store: _NodeStore, groups: Int64Array, cursor: Int64Array) -> bool:
-    """Records the current search node as visited. Returns False if a visited node makes it redundant.
+    """Records the current search node as visited. Returns False instead if the node is not worth exploring.
 
-    `depth_first._VisitedNodes` explains when that is the case.
+    A node is not worth exploring if it equals a visited node, or only adds indeterminate operations to one.
     """
     nodes = store.nodes
     new = cursor[_NODE_COUNT]
@@ -328,9 +332,9 @@ def _record_visited_node(store: _NodeStore, groups: Int64Array, cursor: Int64Arr
     while other >= 0 and comparisons < _MAX_COMPARISONS:
         is_dominated = True
         for word in range(_NODE_USED, nodes.shape[1]):
-            # `new` is redundant only if each of its counters is at least as high as the same counter of `other`. One
-            # subtraction compares all four 16-bit counters in a word. Set the spare top bit of each counter of `new`,
-            # and subtract the counters of `other`. A top bit is cleared exactly where `other` has the higher count.
+            # Check that `new` has linearized each indeterminate operation at least as often as `other` has. Each word
+            # holds four 16-bit counts, and one subtraction compares all four. It computes 0x8000 + new - other for each
+            # count, so the bit 0x8000 stays set exactly if new >= other.
             if ((nodes[new, word] | _COUNTER_TOP_BITS) - nodes[other, word]) & _COUNTER_TOP_BITS != _COUNTER_TOP_BITS:
                 is_dominated = False
         if is_dominated:
@@ -418,10 +422,10 @@ def _try_candidate_move(
 def _move_passes_next_return(
     operations: Int32Array, returning_op: int, steps: StepArrays, cursor: Int64Array, next_state: int, move: int
 ) -> int:
-    """Checks whether linearizing the operation `move` lets the search get past the next return event.
+    """Checks whether linearizing the operation `move` also linearizes `returning_op`, the next operation to return.
 
-    That event is the return of `returning_op`. The search gets past it if `move` is that very operation, or if
-    `returning_op` is a read that matches `next_state`.
+    That is true if both are the same operation. It is also true if `returning_op` is a read of the value that `move`
+    writes (`next_state`).
 
     Returns 1 for yes and 0 for no, or UNKNOWN if a state transition is not cached yet.
     """
@@ -456,8 +460,8 @@ def _descend_to_next_successor(
 
     Returns `_EXHAUSTED` if no operation leads to a new search node.
 
-    If `rounds` is 1, the candidate operations are tried in order. If it is 2, the most promising ones are tried first:
-    those that let the search get past the next return event in the history.
+    `rounds` is the number of passes over the candidate operations, 1 or 2. With two passes, the first tries only the
+    most promising candidates. These are the operation that returns next or, if that is a read, the writes of its value.
     """
     operations, events, path = event_table.operations, event_table.events, store.path
     depth = cursor[_DEPTH]
@@ -517,7 +521,8 @@ def _run_search_loop(
 ) -> int:
     """Runs the main loop of the depth-first search, and returns a status code.
 
-    It returns early if it needs more memory, a state transition or a budget check. Calling it again resumes the search.
+    The loop pauses when the Python caller has to allocate memory, call the model or check the budget. Calling this
+    function again resumes the search.
     """
     nodes, path = store.nodes, store.path
     if cursor[_NODE_COUNT] == 0:

@@ -39,10 +39,10 @@ _Move = tuple[_Node, list[int]]
 
 
 class _ReturnTable:
-    """Lists the operations that the depth-first search can choose from at each return event of the history.
+    """Precomputes, for each return event in the history, which operations are running at that moment.
 
-    `returning_ops`, `updates`, `readers`, `observers` and `available` have one entry per return event. In these
-    entries, `op_class` is a number that identical operations share.
+    The depth-first search chooses among these operations. The lists `returning_ops`, `updates`, `readers`, `observers`
+    and `available` all have one entry per return event.
     """
 
     def __init__(self, problem: Problem, meter: BudgetMeter) -> None:
@@ -53,9 +53,11 @@ class _ReturnTable:
         # The running updates in invocation order, as (index, bit, op_class, earlier_bits). `earlier_bits` is the bit
         # mask of the identical running updates that return before this one.
         self.updates: list[list[tuple[int, int, int, int]]] = []
-        # The running read-only operations, as (index, bit, op_class).
+        # The running reads. Each is a tuple of the operation's index, its bit in the bit masks, and a number that it
+        # shares with all identical operations.
         self.readers: list[list[tuple[int, int, int]]] = []
-        # The running operations that depend on the state, such as reads and cas operations, as (bit, op_class).
+        # The running operations that depend on the state, such as reads and cas operations. The tuples are like those
+        # in `readers`, but without the operation's index.
         self.observers: list[list[tuple[int, int]]] = []
         # How many indeterminate operations have been invoked so far, with one count for each entry of `info_ops`.
         self.available: list[tuple[int, ...]] = []
@@ -105,14 +107,14 @@ class _ReturnTable:
 def run_depth_first_search(
     problem: Problem, meter: BudgetMeter, limit: int, *, oldest_first: bool = False, patience: int = NO_LIMIT
 ) -> Outcome:
-    """Searches depth-first for a linearization. Raises `OutOfBudgetError`.
+    """Searches depth-first for a linearization.
 
-    Gives up after visiting `limit` nodes of the search tree. It also gives up if `patience` nodes in a row get no
-    further in the history.
+    Gives up after visiting `limit` nodes of the search tree, or after `patience` nodes without progress. Raises
+    `OutOfBudgetError` if the budget runs out.
 
-    With `oldest_first`, operations are tried in invocation order. By default, the search prefers operations that let it
-    get past the next return event. In measurements with 20 to 50 clients, the default visited 2 to 10 times fewer
-    nodes. But `oldest_first` is occasionally better.
+    By default, the search first tries to linearize the operation that returns next. With `oldest_first`, it tries the
+    operations in invocation order instead. With 20 to 50 clients, the default was measured to visit 2 to 10 times fewer
+    nodes, but `oldest_first` is occasionally better.
     """
     table = _ReturnTable(problem, meter)
     return_count = len(table.returning_ops)
@@ -130,7 +132,8 @@ def run_depth_first_search(
         if move is None:
             path.pop()
             if not path:
-                # The search failed. Blame the first operation whose return no search path got past.
+                # There is no linearization. Blame the operation at the furthest point that the search reached, because
+                # no order could linearize it.
                 return Invalid(problem.operations_at([table.returning_ops[furthest]]))
             continue
         node, linearized = move
@@ -151,8 +154,8 @@ def run_depth_first_search(
 class _VisitedNodes:
     """Remembers the nodes that the depth-first search has visited, so that it does not repeat work.
 
-    The search also skips a node that equals a visited one, except that it has used up more indeterminate operations.
-    The visited node still has those operations available, so it can do everything that the new node can.
+    The search also skips a new node if it only adds indeterminate operations to a visited node. The visited node can
+    still linearize those operations later, so it can do everything that the new node can.
 
     This misses no linearization. Either the visited node has already failed, or it is an ancestor of the new node and
     will still try its remaining branches.
@@ -163,9 +166,9 @@ class _VisitedNodes:
         self._used_counts: dict[tuple[int, int, int], list[tuple[int, ...]]] = {}
 
     def add(self, node: _Node) -> bool:
-        """Records a search node as visited, and returns True if it is worth exploring.
+        """Records a search node as visited, and returns True.
 
-        Returns False and records nothing if the node cannot lead anywhere that a visited node cannot.
+        If a node that was visited earlier already covers all of this node's options, returns False and records nothing.
         """
         passed, state, done, used = node
         visited = self._used_counts.setdefault((passed, state, done), [])
@@ -179,7 +182,7 @@ class _VisitedNodes:
 def _iter_moves_by_progress(problem: Problem, table: _ReturnTable, node: _Node) -> Iterator[_Move]:
     """Yields the children of a search node, with the most promising ones first.
 
-    A child is promising if it gets further in the history, past the next return event.
+    A child is promising if it has linearized the next operation to return.
     """
     return iter(sorted(_iter_successor_moves(problem, table, node), key=lambda move: move[0][0] == node[0]))
 
@@ -187,7 +190,7 @@ def _iter_moves_by_progress(problem: Problem, table: _ReturnTable, node: _Node) 
 def _iter_successor_moves(problem: Problem, table: _ReturnTable, node: _Node) -> Iterator[_Move]:
     """Yields the search nodes that result from linearizing one more update.
 
-    Open updates are tried first, in invocation order, and then indeterminate operations.
+    The running updates with a known outcome are tried first, in invocation order. Indeterminate operations come last.
     """
     passed, state, done, used = node
     if passed == len(table.returning_ops):
@@ -205,9 +208,10 @@ def _iter_successor_moves(problem: Problem, table: _ReturnTable, node: _Node) ->
             )
             yield successor, [index, *readers]
     for group, (op_class, indices) in enumerate(table.info_ops):
-        # Identical indeterminate operations, such as several timed-out write(1), form a group.
-        # They are interchangeable, so the search tracks how many of a group it has used, and not which ones.
-        # An indeterminate operation is skipped if it changes nothing, or if no operation could observe the change.
+        # Identical indeterminate operations, such as several timed-out write(1), are interchangeable. So `used` only
+        # counts how many of them are linearized.
+        #
+        # Try one more, but only if it changes the state and some operation could see the change.
         if used[group] < table.available[passed][group]:
             next_state = step(state, op_class)
             if next_state not in {ILLEGAL, state} and _can_any_op_observe_state(

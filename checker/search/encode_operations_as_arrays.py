@@ -64,13 +64,16 @@ class ProblemArrays(NamedTuple):
     produces: Int64Array
     kinds: Int8Array  # The entries are values of `OpKind`.
     invoked: Int64Array  # The entries are the positions of the invocations in the history.
-    returned: Int64Array  # The entries are the positions of the returns, or NEVER for an indeterminate operation.
+    # The index in the history of each operation's return event, or NEVER for an indeterminate operation.
+    returned: Int64Array
     initial_state: int
     # The number of distinct register values. It is meaningful only if the operations are register-like.
     state_count: int
-    rows: Int64Array  # Each operation's row in the history's columns, or its index in the source `Problem`.
-    # For each operation, its column in the table that caches the model's state transitions.
-    # This is None for register-like operations, whose transitions are fully described by `requires` and `produces`.
+    # Says where each operation came from. If the arrays were built from a history's columns, this is a row number. If
+    # they were built from a `Problem`, it is an index into `Problem.operations`.
+    rows: Int64Array
+    # Each operation's column in the table that caches the model's state transitions. This is None for a register, which
+    # needs no such table.
     table_classes: Int64Array | None = None
 
     @property
@@ -86,8 +89,8 @@ class ProblemArrays(NamedTuple):
         """
         if self.table_classes is not None:
             return self.table_classes
-        # Identical operations must get the same number, so compute it from the register's value before and after.
-        # Writes, reads and compare-and-sets use three separate ranges of numbers, in that order.
+        # Give each distinct operation its own number, computed from the value that it expects and the value that it
+        # writes. Writes, reads and compare-and-sets use three separate ranges of numbers, in that order.
         sparse_classes = np.where(self.requires == NONE, self.produces + 1, self.state_count + 1 + self.requires)
         cas_ops = np.flatnonzero((self.requires != NONE) & (self.produces != NONE))
         state_pairs = self.requires[cas_ops] * self.state_count + self.produces[cas_ops]
@@ -102,7 +105,8 @@ class ProblemArrays(NamedTuple):
     def select(self, indices: Int64Array, returned: Int64Array) -> ProblemArrays:
         """Returns a copy with only the operations at `indices`.
 
-        `returned` replaces `self.returned`, and must have the same length. The model's states are not renumbered.
+        `returned` has a new return position for every operation, including those left out. The copy uses these
+        positions. The model's states are not renumbered.
         """
         assert self.has_assignment_form
         return self._replace(
@@ -155,7 +159,8 @@ def encode_register_history_as_arrays(model: Model, columns: Columns) -> Problem
     requires, produces = assignment.requires[rows], assignment.produces[rows]
     initial_state, state_count = assignment.initial, assignment.states
     if state_count > _MAX_STATES_PER_OP * len(rows):
-        # The state numbers cover the values of all keys. Renumber the few that this key uses, to save memory.
+        # The register values are numbered across all keys, but this key uses only a few of them. Renumber those from 0,
+        # so that arrays with one entry per value stay small.
         initial_state, state_count = renumber_states(requires, produces, initial_state)
     invoked, returned = columns.invoked[rows], columns.returned[rows]
     return build_register_search_arrays(
@@ -190,8 +195,8 @@ def encode_columns_by_operation_class(
         return None
     columns = operations.columns
     if get_declared_fields(model) and (columns.fields is not None or columns.result_fields is not None):
-        # Give up, because the model reads extra fields of the events. The code below does not compare those fields, so
-        # it would treat different operations as identical.
+        # This encoding cannot be used if the model reads custom fields of the events. The code below ignores those
+        # fields, so it would treat different operations as identical.
         return None
     errors = np.where(columns.type == FAIL_CODE, columns.error, 0)
     key_columns = [columns.f, columns.type.astype(np.int64), columns.value, columns.result, errors]
@@ -323,17 +328,18 @@ class OrderFound(NamedTuple):
 
 
 class Refuted(NamedTuple):
-    """Reports that no linearization exists. `evidence` holds the indices of operations that prove it, if known."""
+    """Reports that no linearization exists. `evidence` holds the indices of the operations to blame, if known."""
 
     evidence: tuple[int, ...] = ()
 
 
 class StepArrays(NamedTuple):
-    """Holds the model's state transitions as arrays, which compiled code reads with `numba_helpers.look_up_next_state`.
+    """Holds the model's state transitions as arrays, so that compiled code can read them.
 
-    A model that works like a register uses only `requires` and `produces`. They hold the value before and after each
-    distinct operation. Any other model uses only `cells`, `keys` and `width`, which come from a `TransitionTable`. The
-    unused arrays are empty.
+    For a register, `requires` and `produces` are enough: cas(1, 2) requires 1 and produces 2. Other models need a full
+    `TransitionTable`, whose contents are in the other three fields. The unused arrays are empty.
+
+    `numba_helpers.look_up_next_state` handles both cases.
     """
 
     requires: Int64Array
@@ -348,10 +354,10 @@ def build_transition_arrays(
 ) -> StepArrays:
     """Returns the model's state transitions as arrays that the compiled searches can read.
 
-    `table` is None if the model works like a register. The transitions are then taken from `arrays`, and `classes`
-    gives identical operations the same number.
+    The transitions come from `table`. Call this again after every `table.fill`, which may replace the table's arrays.
 
-    Call this again after every `table.fill`, because `fill` may replace the table's arrays.
+    A register has no table, so its transitions come from `arrays`. The transition of operation i is then stored at the
+    index `classes[i]`.
     """
     if table is not None:
         empty = np.zeros(0, np.int64)
@@ -393,7 +399,7 @@ class TransitionTable:
     def fill(self, state: int, missing_class: int) -> None:
         """Asks the model for a state transition that is not cached yet, and stores it.
 
-        If the history has few distinct operations, this computes the result of every one of them in `state`.
+        If there are only a few distinct operations, this caches all transitions out of `state` at once.
         """
         classes: Sequence[int] = (missing_class,)
         if self.width <= _MAX_CLASSES_FOR_ROW_FILL and not len(self.keys):

@@ -8,33 +8,13 @@ The modules in `search/` and `fast/` share these terms:
 
 - A *position* is the index of an event (an invocation or a return) in the history.
 - A *completed* operation has a return. It is *open* between its invocation and its return.
-- An *info* operation is indeterminate (Jepsen's `:info`). It may take effect at any time after its invocation, or
-  never.
+- An *info* operation is indeterminate (Jepsen's `:info`). It has no return, so it may take effect at any time after its
+  invocation, or never.
 - A *reader* never changes the state. Every other operation is an *update*.
-- A *blind write* always succeeds and ignores the old state. write(3) is one, but cas(1, 3) is not.
+- A *blind write* is legal in every state, and ignores the old state. write(3) is one, but cas(1, 3) is not.
 - A *class* is a set of operations that behave identically, such as all write(3).
 - Operations are in *assignment form* if they work like those of a register. Each expects at most one value and writes
   at most one value.
-
-Seven rules, called *reductions*, make the searches faster without changing the verdict. Each is justified where it is
-implemented.
-
-In `breadth_first_search.py`, and except for rule 3 also in `depth_first.py`:
-
-1. Eager reads: a read is linearized as soon as it matches the state.
-2. Counted info operations: the search tracks how many identical info operations it has linearized, not which ones. It
-   prefers the path that has more of them left.
-3. Hidden writes: a write that nothing sees is placed just before another write, which overwrites it.
-4. Earliest return first: of two identical open updates, the one that returns first is linearized first.
-
-In `resolve_info_ops.py`:
-
-5. An info operation is dropped if nothing can have seen its effect.
-6. An info operation that must have taken effect is treated as completed.
-
-In `breadth_first_numba_loops.py`:
-
-7. State merging: all values that no remaining operation expects are treated as one value.
 """
 
 from __future__ import annotations
@@ -51,6 +31,21 @@ from ..history import FAIL, INFO, Op
 from ..models import user_model_validation
 from ..models.base import Effect, Model, State
 from ..models.versioned_key_value import Versioned
+
+# Seven rules, called reductions, make the searches faster without changing the verdict. Each rule is justified in the
+# module that implements it.
+#
+# 1. Eager reads: a read is linearized as soon as it matches the state.
+# 2. Counted indeterminate operations: the search tracks how many identical ones it has linearized, not which ones.
+#    Having linearized fewer is never worse.
+# 3. Hidden writes: a write that nothing sees is placed just before another write, which overwrites it.
+# 4. Earliest return first: two identical concurrent updates are linearized in the order of their returns.
+# 5. An indeterminate operation is dropped if nothing can have seen its effect.
+# 6. An indeterminate operation that must have taken effect is treated as completed.
+# 7. State merging: all values that no remaining operation expects are treated as one value.
+#
+# `breadth_first_search.py` implements rules 1 to 4, and `depth_first.py` rules 1, 2 and 4. Rules 5 and 6 are in
+# `resolve_info_ops.py`, and rule 7 is in `breadth_first_numba_loops.py`.
 
 _Item = TypeVar("_Item")
 
@@ -114,7 +109,7 @@ class Transitions:
     def step(self, state: int, op_class: int) -> int:
         """Applies an operation to a state and returns the next state, or ILLEGAL. Raises `OutOfBudgetError`.
 
-        States and operations are given as numbers, from `state_number` and `class_of`.
+        Both arguments are integer IDs. `state_number` returns the ID of a state, and `class_of` that of an operation.
         """
         row = self._rows[state]
         next_state = row.get(op_class)

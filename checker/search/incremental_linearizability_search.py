@@ -3,11 +3,8 @@
 This runs the search of `breadth_first_search.py` event by event. To save memory, it forgets the operations that can no
 longer affect the verdict.
 
-The search needs to know each operation's outcome in advance. So it processes an event only after all operations invoked
-before that event have ended. It therefore lags behind the history by about the duration of one operation.
-
-Because the search knows outcomes in advance, it may report a violation a few events early. For example, it may already
-know which element a running dequeue will return.
+The search needs an operation's result before it can process the invocation. So it waits until the operation has ended,
+and lags behind the history by about the duration of one operation.
 """
 
 from __future__ import annotations
@@ -80,8 +77,8 @@ class OnlineSweep:
         self._limit = limit
         # The operations that have been invoked and have not ended yet, keyed by the event index of their invocation.
         self._running_ops: dict[int, Op] = {}
-        # The operations that ran for so long that they are treated as indeterminate, as the indices of their
-        # invocations.
+        # The operations that are treated as indeterminate because they have been running for too long. Each is
+        # identified by the event index of its invocation.
         self._presumed_info_ops: set[int] = set()
         # The operations for which the search has processed the invocation, but not yet the return. This maps the event
         # index of each invocation to the operation's index in `_problem`.
@@ -92,7 +89,10 @@ class OnlineSweep:
 
     @property
     def processed_until(self) -> int:
-        """Returns the position of the oldest invocation without a completion. Earlier events can be processed."""
+        """Returns the event index at which the oldest running operation was invoked.
+
+        The search must wait there until that operation's result is known.
+        """
         return next(iter(self._running_ops), NEVER)
 
     @property
@@ -108,9 +108,9 @@ class OnlineSweep:
     def complete(self, op: Op) -> None:
         """Records that an operation ended as ok, fail or info. Raises `CannotCheckOnlineError`."""
         raise_if_not_checkable_online(self._model, op)
-        # An operation that ran for too long was treated as indeterminate. If it now turns out to have succeeded or
-        # failed, the search may have accepted orders that are impossible. The object is then left to the final check of
-        # the whole history.
+        # The search treats an operation as indeterminate if it runs for too long. If the operation later succeeds or
+        # fails, the search may have accepted orders that are impossible. So stop checking this object live. It is
+        # checked again with the complete history.
         if op.invoked in self._presumed_info_ops:
             self._presumed_info_ops.remove(op.invoked)
             if op.returned is not None:
@@ -144,6 +144,9 @@ class OnlineSweep:
                 continue
             _, is_return, op = heapq.heappop(self._waiting_events)
             if is_return:
+                # The search already knows the results of the running operations, such as the element that a dequeue
+                # will return. So it may notice a violation a few events before the history shows it. It is still the
+                # same violation.
                 if not self._process_return(op):
                     return op
             elif op.returned is None:
@@ -203,7 +206,7 @@ class OnlineSweep:
             sweep.frontier[state, done, hideable, remaining] = None
 
     def _compact_problem_and_sweep(self) -> None:
-        """Frees the memory of finished operations, by copying only what is still needed into a new search."""
+        """Frees the memory of finished operations, by rebuilding the search's data structures without them."""
         old_problem, old_sweep = self._problem, self._sweep
         problem = _GrowingProblem(self._model)
         sweep = Sweep(problem, self._meter, self._limit)

@@ -1,9 +1,8 @@
-"""Caches functions that numba has compiled on disk, and recovers from cache files that can no longer be loaded.
+"""Provides a disk cache for numba's compiled code that recovers from unreadable cache files.
 
-Numba keeps an index file for each cached function. That file is a pickle, which refers to the classes of the function's
-arguments. If an update renames such a class or its module, the file cannot be unpickled. Numba unpickles the file
-before it checks whether the file is outdated. So without this module, every call would fail until the user deleted the
-cache. A truncated file has the same effect.
+Numba's own cache pickles the argument types of each function. If an update renames one of these classes or its module,
+the file can no longer be unpickled. Numba fails on that before it notices that the file is outdated. Every call would
+then fail until the user deleted the cache. A truncated file has the same effect.
 """
 
 from __future__ import annotations

@@ -1,11 +1,10 @@
 """Provides what the compiled searches share: numba decorators, the transition function, hashing and bit tricks.
 
-A *kernel* is a function that numba compiles. Kernels never call the model. A kernel returns a status when a transition
-is missing from the table, when its memory is full, or when the budget is due for a check, and the next call resumes
-where it stopped. The tests interrupt the kernels at every point where they can stop.
+A *kernel* is a function that numba compiles. It cannot call the model, so it pauses when it needs the result of a step
+that is not cached. It also pauses when its memory is full, and so that the budget can be checked. The next call resumes
+where it stopped. The tests interrupt the kernels at every point where they can pause.
 
-Kernels take a few arrays with several columns each, because passing a record of twenty arrays made every call four
-times as expensive.
+Kernels take a few arrays with several columns each, because passing twenty arrays made every call four times as slow.
 """
 
 from __future__ import annotations

@@ -46,9 +46,9 @@ def precompile_depth_first_search() -> None:
     with override_compile_threshold(0):
         search.check_zones()
     search.run_depth_first(BudgetMeter(Budget()), 1)
-    # The code that enlarges the table of visited search nodes is compiled only when it first runs. To trigger it, check
-    # a hard history: concurrent writes, followed by an impossible read. Ruling out all orders of these writes would
-    # take about 24,000 search nodes.
+    # Numba compiles the code that enlarges the table of visited search nodes only when that code first runs. So check a
+    # history that is hard enough to fill the table: concurrent writes, followed by an impossible read. A full search of
+    # this history visits about 24,000 nodes.
     count = _CONCURRENT_WRITES
     ops = [Op(process=n, f="write", value=n, type=OK, invoked=n, returned=count + n) for n in range(count)]
     ops.append(Op(process=0, f="read", result=-1, type=OK, invoked=2 * count, returned=2 * count + 1))

@@ -1,17 +1,17 @@
 """Simplifies a search by deciding, where possible, whether each indeterminate operation took effect.
 
-Two rules are applied until nothing changes (reductions 5 and 6 in `encode_operations_as_integers.py`):
+There are two rules (reductions 5 and 6 in `encode_operations_as_integers.py`):
 
 - An indeterminate operation is dropped if nothing can have seen its effect. For example, a timed-out write(5) is
-  dropped if no operation needs the value 5.
+  dropped if no read or cas expects 5.
 - An indeterminate operation is treated as completed if it must have taken effect. For example, a timed-out write(5)
-  took effect if a read returned 5 and nothing else wrote 5.
+  took effect if a read returned 5 and there is no other source of 5.
 
-Repeating the rules can decide more operations. For example, once cas(1, 2) is known to have taken effect, something
-must have written 1.
+The rules are repeated until nothing changes, because one decision can lead to another. For example, once cas(1, 2) is
+known to have taken effect, the register must have held 1.
 
-The rules work only if each operation expects at most one value and writes at most one. So they are not applied to an
-object if one of its operations only shows that "the value is not v".
+The rules need operations that each expect at most one value and write at most one. An operation that only shows "the
+value is not 3" accepts many values. So an object with such an operation is not simplified.
 """
 
 from __future__ import annotations
@@ -55,17 +55,20 @@ def resolve_indeterminate_operations(arrays: ProblemArrays) -> ProblemArrays | R
     producer_counts[arrays.initial_state] += 1
     dropped: list[Int64Array] = []
     while len(info_ops):
-        # Drop the indeterminate operations that write a value which no completed operation needs, even indirectly.
-        # Removing them from a valid linearization leaves it valid. Every remaining operation expects a needed value,
-        # and the operations that write needed values are all kept.
+        # Drop each indeterminate operation whose value no completed operation can depend on, even through a chain of
+        # indeterminate cas operations. This never changes the verdict.
+        #
+        # To see why, delete the dropped operations from a valid linearization. Each remaining read or cas expects a
+        # value on which a completed operation can depend. So the update that supplied this value was not dropped, and
+        # the read or cas still sees the same value.
         is_observable = _observable_states(arrays, observations, info_ops)[arrays.produces[info_ops]]
         dropped.append(info_ops[~is_observable])
         np.subtract.at(producer_counts, arrays.produces[info_ops[~is_observable]], 1)
         info_ops = info_ops[is_observable]
 
-        # An indeterminate operation must have taken effect if it is the only source of a value that was read. (The
-        # initial value counts as a source too.) So treat the operation as completed, at the moment when the first read
-        # of that value returned. If the operation was invoked only after that moment, the history is invalid.
+        # An indeterminate operation must have taken effect if it is the only source of a value that a completed read or
+        # cas saw. (The initial value counts as a source too.) So treat the operation as completed when the first such
+        # read or cas returned. If the operation was invoked only after that moment, the history is invalid.
         produced = arrays.produces[info_ops]
         is_forced = (producer_counts[produced] == 1) & (observations.first_return[produced] != NEVER)
         if not is_forced.any():
@@ -98,11 +101,10 @@ def _record_observations(
 def _observable_states(arrays: ProblemArrays, observations: _Observations, info_ops: Int64Array) -> BoolArray:
     """Returns a mask of the register values that some completed operation may depend on.
 
-    These are the values that completed operations saw. The mask also has the values that indeterminate cas operations
-    could have turned into a seen value, in one or more steps.
+    The mask has every value that a completed operation saw. If it has b, and cas(a, b) is indeterminate, it also has a.
 
-    For example, if a read returned 2 and a cas(1, 2) timed out, both 1 and 2 are in the mask. A timed-out write(1) may
-    then be needed, although no read returned 1.
+    The values that were read would not be enough. For example, a register holds 0, write(1) and cas(1, 2) both time
+    out, and a read returns 2. Then write(1) must have taken effect, although no read returned 1.
     """
     is_observable: BoolArray = observations.first_return != NEVER
     conditional_ops = info_ops[arrays.requires[info_ops] >= 0]

@@ -1,1 +1,1 @@
-"""Determines which session guarantees still held in a history that is not linearizable, and how stale reads were."""
+"""Analyzes a history that is not linearizable: checks the session guarantees, and measures the staleness of reads."""

@@ -38,7 +38,10 @@ _PHRASES_IF_HELD = {READ_YOUR_WRITES: "read its own writes", MONOTONIC_READS: "n
 
 
 class ObjectGuarantees(NamedTuple):
-    """The guarantees and the stale reads of one object. `stale` is None if staleness could not be determined."""
+    """Says which session guarantees held for one object, and which of its reads were stale.
+
+    `stale` is None if staleness could not be determined.
+    """
 
     guarantees: dict[str, GuaranteeResult]
     stale: StaleReads | None

@@ -35,7 +35,7 @@ ElementsByRead = Mapping[int, Elements]
 
 
 class _IndexedRead(NamedTuple):
-    """A read, with the index of each element in the list that it returned."""
+    """A read of a list. `indices` maps each element that the read returned to its position in the result."""
 
     op: Op
     indices: dict[Hashable, int]
@@ -158,9 +158,9 @@ def _writes_follow_reads_violations(
     """
     for session in sessions:
         for read in representatives:
-            # The session's next append must appear in `read` after every element that the session has seen so far. So
-            # it is enough to track the seen element that `read` lists last. An element that `read` lacks counts as
-            # last.
+            # `read` must show each append after all elements that the appending session had read before. It is enough
+            # to check one of those elements: the one that `read` shows last. If `read` lacks one of them, check that
+            # one instead.
             last_element: Hashable = None
             last_index = -1
             for op in session:

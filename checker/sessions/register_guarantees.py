@@ -63,23 +63,24 @@ class _BlockSpans(NamedTuple):
     and the latest start in each block matter, and the test is `ends[a] < starts[b]`.
     """
 
-    # For each block of updates, the event index by which its first update had certainly taken effect.
+    # For each chain of updates, such as write(1), cas(1, 2), the event index by which its write had taken effect.
     ends: Int64Array
-    # For each block of updates, the event index of its latest invocation.
+    # For each chain of updates, such as write(1), cas(1, 2), the event index at which the last of them was invoked.
     starts: Int64Array
 
 
 class _Versions(NamedTuple):
     """The successive values (versions) of a register.
 
-    A version is identified by the index of the update that wrote it. The initial value has the last index.
+    A version is identified by the index of the operation that wrote it. No operation wrote the initial value, so it
+    gets one extra index, after those of all operations.
     """
 
-    # The next four arrays have one entry per operation, plus a last one for the register's initial value.
-    # True if the operation is an update that is known to have taken effect. The initial value's entry is also True.
+    # True for each operation that is an update and is known to have taken effect. This array and the next three have
+    # one extra entry at the end, for the register's initial value. Here that entry is True.
     is_version: BoolArray
-    # The updates of a chain such as write(1), cas(1, 2), cas(2, 3) form a block, and have the same number here. The
-    # register's initial value belongs to block 0.
+    # A chain of updates such as write(1), cas(1, 2), cas(2, 3) is called a block. This holds the ID of each update's
+    # block. The register's initial value belongs to block 0.
     block: Int64Array
     index_in_block: Int64Array
     end: Int64Array  # The event index by which the update had certainly taken effect.
@@ -87,7 +88,8 @@ class _Versions(NamedTuple):
     by_state: Int64Array
     # The next two fields have one entry per block, which is a chain of updates such as write(1), cas(1, 2).
     spans: _BlockSpans
-    # A first guess at the order of the writes, based on their times. The entry of a block is its place in that order.
+    # A first guess at the order of the writes, based on their times. `rank[b]` is the place of write b in that order,
+    # together with the cas operations that followed from it.
     rank: Int64Array
     # True if the updates alone have a legal order that respects real time. Stale reads do not make this False.
     respects_real_time: bool
@@ -103,7 +105,7 @@ class _OpMetadata(NamedTuple):
 
 
 class _RegisterHistory(NamedTuple):
-    """The operations of a register as arrays. `operations_at` turns entries of `ops.rows` back into `Op` objects."""
+    """The operations of a register as arrays, with a function that looks up the original `Op` objects for reports."""
 
     model: Model
     ops: ProblemArrays
@@ -123,18 +125,17 @@ class _RegisterHistory(NamedTuple):
 def check_register_session_guarantees(
     model: Model, operations: Sequence[Op], before_position: int = NEVER
 ) -> tuple[dict[str, GuaranteeResult], StaleReads | None]:
-    """Checks the four session guarantees on a register, and finds its stale reads.
+    """Checks the session guarantees on a register, such as read-your-writes, and finds its stale reads.
 
-    Returns (result by guarantee, stale reads). Only reads invoked before the event index `before_position` can count as
-    stale. The stale reads are None if they cannot be determined.
+    Returns a dictionary with the result for each guarantee, and the stale reads (None if they cannot be determined).
+    Only reads invoked before the event index `before_position` can count as stale.
     """
     register = _encode_register(model, operations)
     if register is None:
         return make_all_guarantees_undecided("some operation is not a plain read, write or cas"), None
     ops = register.ops
-    # Work out which indeterminate updates took effect. Normally this step rejects a history in which a value was read
-    # before its write was invoked. The analysis must go on even then, so all invocation times are set to 0 for this
-    # step.
+    # Work out which indeterminate updates took effect. The function below refuses to answer if a value was read before
+    # its write was invoked. We need an answer even then, so pretend that every operation was invoked at time 0.
     resolved = resolve_info_ops.resolve_indeterminate_operations(
         ops._replace(rows=np.arange(len(ops.rows)), invoked=np.zeros_like(ops.invoked))
     )
@@ -218,7 +219,7 @@ def _build_versions(ops: ProblemArrays, resolved: ProblemArrays, blocks: unique_
 
     block = np.zeros(initial + 1, np.int64)
     index_in_block = np.zeros(initial + 1, np.int64)
-    # The unconditional writes. Each starts a block, which is a chain such as write(1), cas(1, 2), cas(2, 3).
+    # The unconditional writes. Each one starts a chain of updates, such as write(1), cas(1, 2), cas(2, 3).
     roots = resolved.rows[blocks.roots]
     block[roots] = np.arange(1, len(roots) + 1)
     cas_ops = updates[ops.requires[updates] != NONE]
@@ -242,6 +243,8 @@ def _build_versions(ops: ProblemArrays, resolved: ProblemArrays, blocks: unique_
     spans = _BlockSpans(*np.full((2, len(roots) + 1), BEFORE_ALL, np.int64))
     spans.ends[block[roots]] = end[roots]
     np.maximum.at(spans.starts, block[updates], ops.invoked[updates])
+    # Guess the order of the chains of updates. Sort each chain by the earlier of two times: when its write had taken
+    # effect, and when the last operation on its values was invoked.
     starts_with_reads = spans.starts.copy()
     np.maximum.at(starts_with_reads, block[by_state[ops.requires[observers]]], ops.invoked[observers])
     sort_keys = 2 * np.minimum(spans.ends, starts_with_reads) + (spans.ends < starts_with_reads)
@@ -257,22 +260,24 @@ def _tighten_effect_deadlines(
 ) -> tuple[Int64Array, bool]:
     """Narrows down when each update took effect, using the cas operations that followed it.
 
-    For example, if cas(1, 2) took effect by event 10, then write(1) did too. Such updates form a chain, and `block`
-    holds the number of each update's chain. `updates` must be sorted by chain, and be in order within each chain.
+    For example, in the chain write(1), cas(1, 2), suppose that the cas took effect by event 10. Then the write did too.
+    `updates` must list the chains one after another, each in its own order.
 
-    Returns the improved values of `end`, the event index by which each update took effect. Also returns False if the
-    order of some chain contradicts real time, and True otherwise.
+    Returns two things:
+
+    - for each update, the event index by which it must have taken effect, and
+    - whether the order of every chain agrees with real time.
     """
-    # The code below needs a running maximum or minimum of event indices, separately for each chain of cas operations.
-    # NumPy computes these only over a whole array. So add a growing offset to each chain's indices, to keep the ranges
-    # of different chains from overlapping.
+    # We need a running maximum and minimum that restart for each chain of updates, but NumPy cannot restart them. So
+    # add an offset that makes each chain's numbers larger than all those of the previous chain. Then the numbers of one
+    # chain never affect the result for another.
     limit = 2 + int(max(ops.invoked.max(initial=0), ops.returned[ops.returned != NEVER].max(initial=0)))
     offset = block[updates] * limit
     latest_invocation = np.maximum.accumulate(ops.invoked[updates] + offset) - offset
-    # An update cannot take effect before it is invoked, nor before the updates that it builds on are invoked.
+    # In a chain such as write(1), cas(1, 2), an update can take effect only after it and all earlier ones are invoked.
     is_consistent = not (end[updates] < latest_invocation).any()
-    # NEVER is so large that it would spill into the offset ranges of other chains of cas operations. So replace it with
-    # a number just above all real event indices.
+    # NEVER is larger than any offset, so it would leak into the running minimum of a neighboring chain of updates.
+    # Replace it with a number just above all real event indices.
     stand_in_for_never = limit - 1
     shifted_ends = np.minimum(end[updates], stand_in_for_never) + offset
     tightened = np.minimum.accumulate(shifted_ends[::-1])[::-1] - offset
@@ -282,15 +287,15 @@ def _tighten_effect_deadlines(
 def _can_order_blocks(spans: _BlockSpans, rank: Int64Array, edges: Int64Array) -> bool:
     """Checks whether the register's writes have an order that respects both real time and the constraints in `edges`.
 
-    The units to order are blocks: chains such as write(1), cas(1, 2) that must stay together. A row (a, b) of `edges`
+    A chain of updates such as write(1), cas(1, 2) must stay together, and is called a block. A row (a, b) of `edges`
     demands that block a comes before block b.
 
-    `rank` is a guess at the order, which is right for a linearizable history. To save time, only the parts of the
-    history where the guess breaks a constraint are sorted topologically.
+    `rank` is a guess at the order of the blocks. To save time, only the parts where the guess is wrong are sorted
+    topologically. There are no such parts in a linearizable history, and few in a history with few faults.
     """
     backward_edges = edges[rank[edges[:, 0]] > rank[edges[:, 1]]]
-    # Find where the guessed order, `rank`, contradicts real time. That is the case if it puts a write A before a write
-    # B, although B had already taken effect when A was invoked.
+    # `rank` is a guess at the order of the writes. Find the places where it contradicts real time: it puts write A
+    # before write B, although B had already taken effect when A was invoked.
     by_end = np.argsort(spans.ends, kind="stable")
     running_max_rank = np.concatenate([[-1], np.maximum.accumulate(rank[by_end])])
     max_predecessor_rank = running_max_rank[np.searchsorted(spans.ends[by_end], spans.starts)]
@@ -298,9 +303,11 @@ def _can_order_blocks(spans: _BlockSpans, rank: Int64Array, edges: Int64Array) -
     if not len(backward_edges) and not has_backward_time_edge.any():
         return True
 
-    # A constraint that the guessed order breaks points backwards, from a higher rank to a lower one. A cycle has to get
-    # from its highest rank back to its lowest, so each of its blocks lies within the range of such a backward
-    # constraint. Blocks outside all these ranges cannot be on a cycle, and are left out.
+    # Only the writes near a wrong guess can be on a cycle. Suppose that the write at place 7 in the guessed order must
+    # come before the write at place 3. Then places 3 to 7 have to be checked.
+    #
+    # All other places can be skipped. A cycle must get from its highest place back to its lowest, so such ranges cover
+    # the whole cycle.
     range_starts = np.concatenate([rank[backward_edges[:, 1]], rank[has_backward_time_edge]])
     range_ends = np.concatenate([rank[backward_edges[:, 0]], max_predecessor_rank[has_backward_time_edge]])
     coverage_changes = np.zeros(len(rank) + 1, np.int64)
@@ -341,23 +348,21 @@ class _SessionAccesses:
     def check_guarantees(self) -> dict[str, GuaranteeResult]:
         """Checks the four session guarantees, and returns the result for each by name.
 
-        Only neighbors within a session are compared. For example, read-your-writes compares each read with the
-        session's latest write before it. That is enough, because the order of the writes is transitive.
-
-        A register cannot violate writes-follow-reads. A value that was read before a write began comes first in real
-        time anyway.
+        For read-your-writes, each read is compared only with the latest earlier write of its session. A read that sees
+        this write or a newer one is also newer than the session's other writes. The other guarantees likewise need only
+        neighboring pairs.
         """
         reads = np.flatnonzero(~self._is_write)
         writes = np.flatnonzero(self._is_write)
         previous_write = np.maximum.accumulate(np.where(self._is_write, np.arange(len(self._op_index)), -1))[reads]
         next_write = np.append(writes, -1)[np.searchsorted(writes, reads)]
         spans = self._versions.spans
-        # Check "monotonic writes" without real time, because real time alone would already force a session's writes
-        # into order. So pretend that all writes are concurrent, and that only the initial value comes first. Cas
-        # operations can then still reveal that a session's writes took effect out of order.
+        # "Monotonic writes" is checked without real time, because real time already orders the writes of a session. So
+        # pretend that all writes are concurrent. Only cas operations then reveal their order: cas(1, 2) shows that 1
+        # came before 2.
         #
-        # If a client reads another client's second write and then its first, that violates only "monotonic reads". The
-        # second read may have come from a replica that had only the first write.
+        # Reads reveal no such violation. A client may read a newer value and then an older one simply because it
+        # switched to a stale replica. That violates only "monotonic reads".
         is_initial = np.arange(len(spans.ends)) == 0
         timeless_spans = _BlockSpans(
             ends=np.where(is_initial, BEFORE_ALL - 1, NEVER), starts=np.where(is_initial, BEFORE_ALL - 1, BEFORE_ALL)
@@ -369,11 +374,13 @@ class _SessionAccesses:
         return results | {
             READ_YOUR_WRITES: self._check_access_pair_order(previous_write, reads, spans),
             MONOTONIC_READS: self._check_access_pair_order(reads[:-1], reads[1:], spans),
+            # A register cannot violate this guarantee. If a client reads a value and then writes, real time already
+            # puts the value that it read first.
             WRITES_FOLLOW_READS: self._check_access_pair_order(reads, next_write, spans),
         }
 
     def _check_access_pair_order(self, earlier: Int64Array, later: Int64Array, spans: _BlockSpans) -> GuaranteeResult:
-        """Checks that no client session goes back to an older value between `earlier[i]` and `later[i]`, for any i.
+        """Checks that sessions never go back in time: `later[i]` must not have an older value than `earlier[i]`.
 
         Both arrays hold indices of reads or writes. A pair is skipped if one index is -1, or if the two belong to
         different sessions.
@@ -419,10 +426,12 @@ class _SessionAccesses:
 
 
 def _assign_sessions(process: Int64Array, is_indeterminate: BoolArray) -> Int64Array:
-    """Returns a session id for each operation. This is `split_into_sessions` on arrays."""
+    """Returns a session ID for each operation. A process starts a new session after each indeterminate operation.
+
+    The sessions must match those of `split_into_sessions`, which does the same job without NumPy.
+    """
     by_process = np.argsort(process, kind="stable")
-    # A process starts a new session after each indeterminate operation.
-    # So a session is identified by its process and by the number of indeterminate operations before it.
+    # A session is identified by its process and by the number of indeterminate operations before it.
     earlier_indeterminate = np.zeros(len(process), np.int64)
     earlier_indeterminate[by_process] = np.cumsum(is_indeterminate[by_process]) - is_indeterminate[by_process]
     return np.unique(process, return_inverse=True)[1] * (len(process) + 1) + earlier_indeterminate
@@ -435,8 +444,8 @@ def _find_stale_reads(register: _RegisterHistory, versions: _Versions, before_po
     """
     ops, metadata = register.ops, register.metadata
     updates = np.flatnonzero(versions.is_version[: len(ops.rows)])
-    # Each update has a time by which it must have taken effect, `versions.end`. `earliest_from[i]` is the index of the
-    # update with the earliest such time, among the updates from index i on.
+    # For each suffix `updates[i:]`, find the update that was the first to be certain to have taken effect.
+    # `earliest_from[i]` is its index in `updates`.
     earliest_from = len(updates) - 1 - _running_argmin(versions.end[updates][::-1])[::-1]
 
     # A value is certainly overwritten by any update that began after the value had been written.
@@ -468,7 +477,7 @@ def _find_stale_reads(register: _RegisterHistory, versions: _Versions, before_po
 def _measure_stale_reads(
     register: _RegisterHistory, versions: _Versions, reads: Int64Array, replaced_ns: Int64Array
 ) -> list[StaleRead]:
-    """Computes a lower and an upper bound on how stale each read was, in time and in missed updates.
+    """Computes bounds on the staleness of each read, both in milliseconds and as a number of missed updates.
 
     `replaced_ns` holds, for each read, the time by which its value had certainly been overwritten.
     """
@@ -491,9 +500,9 @@ def _measure_stale_reads(
         is_possibly_missed = (
             (candidate_starts < (op.returned or 0)) & (candidate_ends >= written_at) & (candidate_starts != written_at)
         )
-        # For the upper bound on staleness, find the earliest time at which the read's value could have been
-        # overwritten. Two updates must have been invoked by then: the one that wrote the value, and one that could
-        # overwrite it.
+        # The upper bound on staleness starts at the earliest time at which the read's value could have been
+        # overwritten. That cannot be before the first missed update was invoked. Nor can it be before the write of the
+        # value itself was invoked. So take the later of these two times.
         earliest = int(candidates[is_possibly_missed][0])
         if version != initial:
             earliest = max(earliest, version)

@@ -51,9 +51,9 @@ class StaleRead(msgspec.Struct, frozen=True):
 
 
 class StaleReads(NamedTuple):
-    """Summarizes the stale reads of one key: their number, the worst ones, and the event indices of their invocations.
+    """Summarizes the stale reads of one key: how many there were, and which were the worst.
 
-    `events` omits the reads that were recorded without an index.
+    `events` lists the event indices of their invocations. Reads that were recorded without an index are left out.
     """
 
     read_count: int
@@ -82,12 +82,14 @@ class _StaleListRead(NamedTuple):
 
 
 def find_stale_list_reads(operations: Sequence[Op], before_position: int = NEVER) -> StaleReads | None:
-    """Finds the stale reads of a list. A read is stale if it lacks an element that was already acknowledged or read.
+    """Finds the stale reads of a list. A read is stale if it lacks an append that had taken effect before it began.
 
     Only reads invoked before the event index `before_position` are considered.
 
-    Returns None if staleness cannot be measured. That happens if an element was read before it was appended. It also
-    happens if the reads show conflicting orders of the elements, and there are too many reads to compare.
+    Returns None if staleness cannot be measured, which happens in two cases:
+
+    - An element was read before it was appended.
+    - The reads disagree on the order of the elements, and the history is too large to examine each read separately.
     """
     reads = [op for op in operations if op.f == "read" and op.type == OK]
     lists = {op.invoked: get_elements_returned_by_read(op) for op in reads}
@@ -119,7 +121,7 @@ def _find_stale_prefixes(
 ) -> list[_StaleListRead]:
     """Finds the stale reads of a list when every read is a prefix of the longest one.
 
-    A read of length n then lacks exactly `appends[n:]`.
+    A read of n elements lacks the appends from index n on. It is stale if one of those took effect before it began.
     """
     earliest_from = _find_earliest_append_per_suffix(appends)
     stale = []
@@ -133,10 +135,10 @@ def _find_stale_prefixes(
 def _find_stale_divergent_reads(
     reads: Sequence[Op], lists: ElementsByRead, appends: Sequence[_EffectiveAppend]
 ) -> list[_StaleListRead]:
-    """Finds the stale reads of a list whose reads disagree on the order of the elements.
+    """Finds the stale reads of a list in the slow case, where reads disagree on the order of the elements.
 
-    Here, a read counts as stale only if some other read returned a longer list that starts with the same elements. This
-    is the slow case, because each read must be compared with all appends.
+    Only a read that is a prefix of another read can count as stale. For example, [1] can be a stale version of [1, 2],
+    but [2] cannot. This case is slow because each read must be compared with all appends.
     """
     prefixes = _find_proper_prefixes(set(lists.values()))
     earliest_end = min((append.end for append in appends), default=NEVER)
@@ -169,8 +171,8 @@ def _find_effective_appends(
 ) -> dict[Hashable, _EffectiveAppend]:
     """Returns the appends that certainly took effect, keyed by their element.
 
-    An append took effect if it was acknowledged, or if a read returned its element. The field `end` of each result
-    records whichever happened first.
+    An append took effect if it was acknowledged, or if a read returned its element. Its `end` is the event index of the
+    earliest such proof.
     """
     first_read: dict[Hashable, Op] = {}
     for op in sorted(reads, key=lambda read: -(read.returned or 0)):
@@ -199,12 +201,11 @@ def _measure_staleness(read: _StaleListRead, appends: Sequence[_EffectiveAppend]
     missing = [append for append in appends if append.element not in present]
     certain_count = sum(1 for append in missing if append.end < op.invoked)
     possibly_missed = [append for append in missing if append.invoked < _return_position(op)]
-    # For the upper bound on staleness, find the earliest time at which the read's result could have become outdated.
-    # Two appends must have been invoked by then: the first one that the result lacks, and the last one that it
-    # contains.
+    # The upper bound on staleness starts at the earliest time at which the read's result could have become outdated.
+    # For a read of [1, 2] that missed 3, the appends of both 2 and 3 must have been invoked by then.
     #
-    # Ignore a contained append if it was invoked after a missing append had taken effect. A result with such a gap
-    # shows lost data rather than a delay.
+    # But if the append of 2 began after 3 had taken effect, ignore it. A result that has 2 without 3 then shows lost
+    # data rather than a delay.
     included = (append for append in appends if append.element in present and append.invoked < first_missed.end)
     earliest = min(possibly_missed, key=lambda append: append.invoked)
     newest_included = max(included, key=lambda append: append.invoked, default=None)

@@ -11,8 +11,8 @@ def can_order_version_blocks(ends: Sequence[int], starts: Sequence[int], edges: 
 
     Block a must precede block b if `ends[a] < starts[b]`, or if (a, b) is in `edges`.
 
-    This is a topological sort that never builds the real-time edges. It repeatedly removes a block that has no incoming
-    edge, and that starts before any other block has ended.
+    This is a topological sort: it repeatedly removes a block that no remaining block must precede. It compares the
+    times directly, so the real-time edges never have to be built.
     """
     in_degree = [0] * len(ends)
     successors: dict[int, list[int]] = {}
@@ -22,7 +22,7 @@ def can_order_version_blocks(ends: Sequence[int], starts: Sequence[int], edges: 
             successors.setdefault(source, []).append(target)
     # Entries are not deleted from `by_end` and `ready` when they are placed in the order. They are skipped later.
     by_end = sorted(range(len(ends)), key=ends.__getitem__, reverse=True)  # a stack, with the earliest end on top
-    # A heap of the groups of writes (blocks) that have no incoming edge, with the earliest start on top.
+    # The groups of writes that `edges` does not force to wait for another group. This is a heap, sorted by start time.
     ready = [(starts[block], block) for block in by_end if not in_degree[block]]
     heapify(ready)
     is_removed = [False] * len(ends)
@@ -34,8 +34,8 @@ def can_order_version_blocks(ends: Sequence[int], starts: Sequence[int], edges: 
             by_end.pop()
         while ready and is_removed[ready[0][1]]:
             heappop(ready)
-        # Only two blocks need to be tried next. One is the block that ends first. Any other block must start before
-        # that end, so the best of them is the earliest to start among those without incoming edges.
+        # Choose the next group of writes in the order. The group that ends first is one candidate. Any other group can
+        # go next only if it starts by that end. So the only other candidate is the group in `ready` that starts first.
         if ready and ready[0][1] != first_to_end and ready[0][0] <= ends[first_to_end]:
             chosen = ready[0][1]
             by_end.append(first_to_end)

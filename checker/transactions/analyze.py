@@ -7,9 +7,9 @@ The analysis has four steps:
 3. Search the dependency graph for cycles (`cycles.py`).
 4. Work out which consistency models the anomalies rule out (`consistency_models.py`).
 
-If the graph has a cycle that the model forbids, the history is invalid. If it has none, the history is valid, provided
-that the order of each key's writes is known. For lists, it mostly is. Otherwise `version_order_search.py` must find an
-order of the writes that creates no forbidden cycle.
+If there is a cycle or another anomaly that the model forbids, the history is invalid. If there is none, the history is
+valid, provided that the order of each key's writes is known. For lists, it mostly is. Otherwise
+`version_order_search.py` must find an order of the writes that creates no forbidden cycle.
 
 Testing whether a kind of cycle exists takes linear time. Only the search for the shortest example has a limit. If that
 limit leaves the answer open, the verdict is unknown.
@@ -113,8 +113,8 @@ def analyze_history(
 class ConsistencyDecision(NamedTuple):
     """States whether a consistency model holds. `reason` explains an unknown verdict.
 
-    Some transactions form a forbidden cycle no matter how their writes are ordered. If that is why the history is
-    invalid, `unorderable` holds the reads and writes of those transactions.
+    `unorderable` is set if the history is invalid because every possible order of some writes creates a forbidden
+    cycle. It holds the reads and writes of the transactions involved.
     """
 
     verdict: str
@@ -146,10 +146,11 @@ def decide_consistency(
     # possible order adds edges to the graph. So the code below must search for an order that creates no forbidden
     # cycle.
     serializable_model = consistency_models.SERIALIZABLE_BY_SUFFIX[query.suffix]
-    # A list-append history needs no search for an order of its writes if its graph has no cycle at all. Such a history
-    # is serializable, so it satisfies the requested model too. If that model also demands process order or real-time
-    # order, `serializable_model` does as well. A model that forbids G2-item forbids all cycles, so the absence of
-    # cycles is already known for it.
+    # A list-append history whose graph has no cycle at all is serializable. It then satisfies the requested model too,
+    # so the search can be skipped.
+    #
+    # There are two ways to know that the graph has no cycle. Either the requested model forbids all cycles (G2-item),
+    # or no anomaly violates `serializable_model`. Process and real-time edges count only if the model uses them.
     if findings.is_list_append and (
         query.cycle_kind == G2_ITEM or not _forbids_any_anomaly(serializable_model, counts)
     ):

@@ -119,8 +119,8 @@ _IMPLIED_ANOMALIES: dict[str, tuple[str, ...]] = {
     "G0": ("G1c",),
     "G-single": ("G-nonadjacent",),
     "G-nonadjacent": ("G2-item",),
-    # If two reads return [1, 2] and [2, 1], at most one of them shows a committed state. The other read saw uncommitted
-    # data, so it counts as an aborted read (G1a).
+    # If two reads return [1, 2] and [2, 1], they cannot both show a committed state of the list. Reading a state that
+    # was never committed counts as an aborted read (G1a).
     "incompatible-order": ("G1a",),
     "dirty-update": ("G1a",),
     "future-read": ("G1c",),  # A transaction that reads its own later write depends on itself.
@@ -157,9 +157,10 @@ class OrderQuery(NamedTuple):
     """
 
     # The mildest kind of cycle that the model forbids, such as G-single. Worse kinds, such as G0, are forbidden too.
-    # This is None if the order of the writes cannot affect the verdict.
+    # This is None for weak models such as read committed, which need no search for an order of the writes.
     cycle_kind: str | None
-    # "-process" or "-realtime" if the model also forbids cycles with process edges or real-time edges, and else "".
+    # Says which edges count in addition to the dependencies. "-process" adds the order of each process's transactions,
+    # "-realtime" adds real-time order, and "" adds nothing.
     suffix: str
     # Some models cannot be checked directly. For those, this names a stricter model that is checked instead.
     stronger_model: str | None = None

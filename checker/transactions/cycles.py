@@ -9,12 +9,10 @@ The kinds follow Adya, "Weak Consistency" (1999), sections 3 and 4:
   Gotsman, PODC 2016).
 - G2-item has two rw edges in a row.
 
-A cycle that needs a process edge or a real-time edge gets the suffix -process or -realtime. The search looks for such
-cycles only if the dependencies alone form no cycle of that kind.
+If the dependencies alone form no cycle of some kind, the search tries again with two more types of edges:
 
-Real-time edges are never added to the graph. Instead, the search looks for a chain of dependencies that leads back in
-time: from a transaction T to one that returned before T began. That takes linear time, and `_find_realtime_starts`
-explains why it is enough.
+- A process edge leads from a transaction to the next one of the same process. Such cycles get the suffix -process.
+- A real-time edge leads from T1 to T2 if T1 returned before T2 began. Such cycles get the suffix -realtime.
 """
 
 from __future__ import annotations
@@ -55,11 +53,10 @@ _EDGES_PER_BUDGET_STEP = 64
 
 
 class CycleStep(msgspec.Struct, frozen=True):
-    """One edge of a dependency cycle, from one transaction to another.
+    """One dependency in a cycle, from one transaction to another.
 
-    `first_mop` and `last_mop` are the indices of the reads or writes that cause the dependency. Usually they are equal.
-    But `EdgeList.add_all_pairs` stores some dependencies as a path of several edges. The two then come from the first
-    and the last edge of that path.
+    The graph stores a dependency as one edge, or as a path through extra nodes (see `EdgeList.add_all_pairs`).
+    `first_mop` is the index of the read or write recorded on the first edge, and `last_mop` that on the last edge.
     """
 
     source: int
@@ -176,8 +173,8 @@ def _kinds_without_cycle(graph: DependencyGraph, extra_edges: int) -> list[str]:
         kinds.append("G0")
     if graph.is_acyclic(_WW_WR | extra_edges):
         kinds.append("G1c")
-        # This tests for any cycle that never has two rw edges in a row. That covers G-single too, which has only one rw
-        # edge.
+        # G-single and G-nonadjacent cycles never have two rw edges in a row. So one test rules out both kinds: it looks
+        # for a cycle in a graph that does not allow two rw edges in a row.
         if _build_nonadjacent_rw_graph(graph, extra_edges).is_acyclic(_DEPENDENCIES | extra_edges):
             kinds += ["G-single", "G-nonadjacent"]
     return kinds
@@ -195,8 +192,8 @@ def _build_nonadjacent_rw_graph(graph: CsrGraph, extra_edges: int) -> CsrGraph:
     leaves_first_copy = leaves_second_copy | is_rw
     first_copy_target = np.where(is_rw, graph.target + count, graph.target)
     second_copy_target = np.where(is_auxiliary, graph.target + count, graph.target)
-    # `CsrGraph` needs its edges sorted by source node. They are: the original edges were sorted, and the edges of the
-    # second copy of the graph come last and have higher node numbers.
+    # `CsrGraph` needs its edges sorted by source node. No sort is needed here, because both halves are already sorted,
+    # and all source nodes in the second half have higher numbers.
     source = np.concatenate([graph.source[leaves_first_copy], graph.source[leaves_second_copy] + count])
     target = np.concatenate([first_copy_target[leaves_first_copy], second_copy_target[leaves_second_copy]])
     kind = np.concatenate([graph.kind[leaves_first_copy], graph.kind[leaves_second_copy]])
@@ -210,13 +207,13 @@ def _kinds_closed_by_real_time(graph: DependencyGraph, candidates: list[str]) ->
         starts, _ = _find_realtime_starts(graph, kind)
         return len(starts) > 0
 
-    # `candidates` ends with its most general kind of cycle. If that kind is absent, as it usually is, then all kinds
-    # are absent. So testing it first saves time.
+    # The last kind of cycle in `candidates` is the most general one, so test that kind first. Usually it is absent, and
+    # then the other kinds need no test.
     if not candidates or not has_path_to_the_past(candidates[-1]):
         return []
     kinds = {kind for kind in candidates if kind != "G-nonadjacent" and has_path_to_the_past(kind)}
-    # The test for G-nonadjacent is expensive. It looks for any cycle that never has two rw edges in a row. G0, G1c and
-    # G-single are such cycles, so if one of them was found, the answer is already known to be yes.
+    # The test for G-nonadjacent is expensive, and accepts any cycle without two rw edges in a row. So skip the test if
+    # a G0, G1c or G-single cycle was found, because it would certainly succeed.
     if "G-nonadjacent" in candidates and (kinds & {"G0", "G1c", "G-single"} or has_path_to_the_past("G-nonadjacent")):
         kinds.add("G-nonadjacent")
     return [kind for kind in candidates if kind in kinds]
@@ -230,15 +227,20 @@ def _find_realtime_starts(graph: DependencyGraph, kind: str) -> tuple[Ints, Ints
 
     Returns two arrays: every such T, and the event index at which its earliest U returned.
     """
-    # It is enough to look for cycles with one real-time edge. Suppose that a cycle has two, A -> B and C -> D, and that
-    # A returned no later than C. Then A also returned before D began, so A -> D is a real-time edge too. Taking that
-    # shortcut gives a cycle with fewer real-time edges, and this can be repeated until one is left.
+    # It is enough to look for cycles with one real-time edge. Suppose that a cycle has two, A -> B and C -> D, named so
+    # that A returned no later than C. C returned before D began, so A did too, and A -> D is also a real-time edge.
+    # Taking that shortcut removes a real-time edge from the cycle, and this can be repeated until one is left.
+    #
+    # The shortcut adds no dependency, and never puts two rw edges in a row. So the shorter cycle is of the same kind,
+    # or of a more severe one.
     search_graph: CsrGraph = graph
     returned = graph.completion_indices()
     base_edges = {"G0": WW, "G1c": _WW_WR, "G-single": _WW_WR}.get(kind, _DEPENDENCIES)
     if kind == "G-nonadjacent":
         search_graph = _build_nonadjacent_rw_graph(graph, 0)
         returned = np.concatenate([returned, returned])
+    # The real-time edges are never added to the graph. Instead, compute the earliest return that each transaction can
+    # reach through its dependencies. That takes linear time.
     component, _ = search_graph.find_components(base_edges)
     order = np.argsort(component, kind="stable")
     earliest = np.full(search_graph.node_count, NEVER, np.int64)
@@ -317,11 +319,11 @@ class _ComponentSearch:
     def find_shortest_cycle(self, kind: str) -> Cycle | None:
         """Returns a shortest cycle of this kind, or None if the search finds none.
 
-        Searching from every edge would take quadratic time, which is too slow in a large component. Even one stale read
-        can create a large component, with all transactions between the missed write and the read.
+        Searching from every edge would take quadratic time. That is too slow, because even one stale read can put all
+        transactions between the missed write and the read on cycles.
 
-        So a large search runs in rounds. Each round finds the shortest cycle through a few edges, and then removes
-        those edges. Edges that are no longer on any cycle are skipped, and each round takes more edges than the last.
+        So the search starts from a few edges only. All cycles through those edges are then covered, so it deletes them.
+        It repeats this with more edges each time, until no start edge is on a cycle any more.
         """
         subgraph = self.subgraph
         pattern = _PATTERNS[kind]
@@ -331,10 +333,10 @@ class _ComponentSearch:
         component, starts = _keep_edges_on_cycles(subgraph, mask, starts)
         round_size = len(starts)
         # If the cycle could start at many edges, try them a few at a time, and delete the tried edges from the graph.
-        # Edges that point to a much earlier transaction are tried first.
+        # Begin with the edges that point furthest back in time.
         #
-        # The search for G2-item (LEADING_RW) cannot delete edges. It tries each rw edge only as the first of two rw
-        # edges in a row, so a cycle may still need that edge in another place.
+        # G2-item (LEADING_RW) is an exception. Its search covers only the cycles in which another rw edge follows the
+        # start edge. Other cycles may still need that edge, so it cannot be deleted.
         if round_size > _MAX_STARTS_IN_ONE_ROUND and rule.mode != LEADING_RW:
             time_advance = self.invoked[subgraph.target[starts]] - self.invoked[subgraph.source[starts]]
             starts = starts[np.argsort(time_advance, kind="stable")]
@@ -393,13 +395,11 @@ class _ComponentSearch:
     def _build_cycle(self, edges: list[int]) -> Cycle | None:
         """Converts edges of the subgraph to a cycle. Returns None if they visit a transaction twice.
 
-        The path search may visit a transaction twice, for example once by an rw edge and once by another edge. Such a
-        path is really two cycles joined together.
-
-        Dropping the path is safe, because one of the two cycles is reported anyway. Either that cycle is of the same
-        kind and shorter, or it is a more severe kind with fewer rw edges.
+        Such a path is really two cycles, joined like a figure eight. It can be dropped, because the search also finds
+        the better of those cycles separately. That cycle is shorter, and is of the same kind or a more severe one.
         """
         steps = _edges_to_steps(self.graph, [int(self.original_edges[edge]) for edge in edges])
+        # The path search can reach a transaction twice, for example once by an rw edge and once by another edge.
         if len({step.source for step in steps}) < len(steps):
             return None
         return Cycle(classify_cycle(steps), steps)
@@ -488,8 +488,8 @@ def classify_cycle(steps: tuple[CycleStep, ...]) -> str:
 def _find_realtime_cycle(graph: DependencyGraph, kind: str, report: CycleReport, meter: BudgetMeter) -> None:
     """Searches for a short cycle with one real-time edge, and adds it to `report`.
 
-    `kind` names the kind of cycle, such as G2-item. The search is skipped if `report` already has a worse real-time
-    cycle, such as G-single-realtime in place of G2-item-realtime.
+    `kind` names the kind of cycle, such as G2-item. The search is skipped if a cycle in `report` already implies this
+    kind. For example, G-single-realtime implies G2-item-realtime.
     """
     if any(f"{more_severe}-realtime" in report.counts for more_severe in _IMPLIED_BY.get(kind, ())):
         return
@@ -511,9 +511,9 @@ def _find_realtime_cycle(graph: DependencyGraph, kind: str, report: CycleReport,
     )
     path_steps = _edges_to_steps(graph, path)
     steps = (*path_steps, CycleStep(path_steps[-1].target, path_steps[0].source, REALTIME))
-    # The report counts strongly connected components, not single cycles. Each real-time cycle spans a period of time,
-    # and cycles whose periods overlap belong to the same component. So merge the overlapping periods and count the
-    # result.
+    # The report counts strongly connected components, not single cycles. Each cycle here has a real-time edge, which
+    # spans the time from one transaction's return to another's invocation. Cycles whose spans overlap are in the same
+    # component. So count the spans that remain after merging the overlapping ones.
     report.add(Cycle(classify_cycle(steps), steps), _count_merged_intervals(returned, invoked))
 
 

@@ -123,8 +123,8 @@ def _find_overwriting_write(findings: Findings, step: CycleStep) -> int:
     table = findings.table
     if table.kind[step.last_mop] == WRITE and table.txn[step.last_mop] == step.target:
         return step.last_mop
-    # This edge records only a read, so look for the write that the read missed. For a register, take the target
-    # transaction's last write of the key. For a list, take the target's first append that is absent from the read.
+    # Only the read is known, so find the write that it missed in the transaction `step.target`. For a register, that is
+    # the transaction's last write of the key. For a list, it is the first append that the read lacks.
     read = step.first_mop
     writes = table.find_mops(step.target, WRITE, int(table.key[read]))
     position = findings.append_position

@@ -73,19 +73,20 @@ class EdgeList:
     def _connect_through_auxiliary_nodes(
         self, sources: Sequence[tuple[int, int]], targets: Sequence[tuple[int, int]], kind: int
     ) -> None:
-        """Connects every source to every target except itself, with only a linear number of edges.
+        """Connects every source to every target with only a linear number of edges, by adding helper nodes.
 
-        The edges pass through helper nodes, which are not transactions. A path through them counts as one dependency.
+        A path through the helper nodes counts as one dependency.
 
-        A single hub node would not work: a transaction that is both a source and a target would get a false cycle. So
-        there are two chains of helper nodes. A source reaches the targets listed before it through one chain, and the
-        targets listed after it through the other.
+        A single hub node would not work, because a transaction that is both a source and a target would reach itself.
+        So the helpers form two chains. If a source is also `targets[i]`, one chain leads it to `targets[:i]`, and the
+        other to `targets[i + 1 :]`. Any other source reaches all targets through the second chain.
         """
         size = len(targets)
         index_of_target = {target: index for index, (target, _) in enumerate(targets)}
-        # The first chain of helper nodes lets one edge reach the first i targets: point it at the node `prefix + i`.
+        # The new graph node `prefix + i` will have a path to each of the first i transactions in `targets` (1 <= i <=
+        # size).
         prefix = self.node_count - 1
-        # The second chain of helper nodes lets one edge reach all targets from index i on: point it at `suffix + i`.
+        # The new graph node `suffix + i` will have a path to each transaction in `targets[i:]` (0 <= i < size).
         suffix = self.node_count + size
         self.node_count += 2 * size
         for index, (target, mop) in enumerate(targets):
@@ -200,5 +201,5 @@ class DependencyGraph(CsrGraph):
         return DependencyGraph(table, edges)
 
     def completion_indices(self) -> Ints:
-        """Returns the index of each transaction's completion event. Helper nodes of the graph get `NEVER`."""
+        """Returns the index of each transaction's completion event. Nodes that are not transactions get `NEVER`."""
         return np.concatenate([self.table.returned, np.full(self.node_count - self.txn_count, NEVER, np.int64)])

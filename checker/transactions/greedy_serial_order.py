@@ -5,13 +5,9 @@ The search simulates running the transactions one at a time, under two rules:
 - A transaction runs only after its predecessors, which include the writers of the values that it reads.
 - A transaction may overwrite a value only after all readers of that value have run.
 
-So running a write blocks all other writes of its key until its readers have run. If those readers may have to wait, the
-code calls the writing transaction *risky*. All other transactions run as soon as they can.
-
-When only risky transactions are left, the search normally picks the earliest one. That is a guess, so getting stuck
-does not prove that no order exists.
-
-Strictly, the search orders the graph nodes of an `OrderConstraints`. Most of these are transactions.
+A transaction is *risky* if a reader of its writes might not be able to run right after it. Other writers of the key
+would then have to wait. So risky transactions run only when no others can, normally the earliest first. That choice is
+a guess, so getting stuck does not prove that no order exists.
 """
 
 from __future__ import annotations
@@ -30,6 +26,7 @@ class GreedyScheduler:
     """Builds a serial order greedily. Tracks which graph nodes are scheduled and what the others are waiting for."""
 
     def __init__(self, constraints: OrderConstraints, meter: BudgetMeter) -> None:
+        # The scheduler orders graph nodes. Most nodes are transactions; `OrderConstraints` describes the others.
         node_count = len(constraints.time_hints)
         self._meter = meter
         self._time_hints = constraints.time_hints
@@ -56,9 +53,9 @@ class GreedyScheduler:
         self._current_writer = [-1] * len(constraints.writers)
         self._pending_readers = [0] * len(constraints.writers)
         self._blocked_writers: list[list[int]] = [[] for _ in constraints.writers]
-        # Both heaps hold transactions to try next, as (estimated time, graph node). Entries may be outdated.
-        # `_risky_heap` has the transactions whose writes might block other transactions. It is used only when
-        # `_ready_heap` is empty.
+        # Both heaps hold the transactions to try next, earliest first, as (event index, graph node). Entries may be
+        # outdated. A transaction moves to `_risky_heap` if scheduling it now might lead to a dead end. That heap is
+        # used only when `_ready_heap` is empty.
         self._ready_heap: list[tuple[int, int]] = []
         self._risky_heap: list[tuple[int, int]] = []
 
@@ -107,10 +104,11 @@ class GreedyScheduler:
         return False
 
     def _find_delayed_readers(self, node: int) -> list[tuple[int, int]]:
-        """Finds the readers of a transaction's writes that might not be able to follow it directly in the serial order.
+        """Finds the transactions that read from the transaction `node`, but may be unable to run right after it.
 
-        `node` is the writing transaction. A reader might be delayed if it also waits for another transaction, or if it
-        writes something itself. Until that reader has run, nothing may overwrite the key.
+        Such a reader is a risk, because nothing may overwrite the key until the reader has run. There are two reasons
+        for a delay. The reader may also depend on another transaction. Or it may write a value, and so have to wait for
+        the readers of the old value.
 
         Returns a list of (key, reader) pairs.
         """
@@ -145,9 +143,9 @@ class GreedyScheduler:
         return bool(writers)
 
     def _find_blockers(self, node: int) -> list[int]:
-        """Returns the transactions (graph nodes) that must still run before this one can.
+        """Returns the unscheduled transactions that must come before the transaction `node` in the serial order.
 
-        These are its predecessors, and the readers of the values that it would overwrite.
+        These are its predecessors in the graph, and the readers of the values that it would overwrite.
         """
         blockers = [predecessor for predecessor in self._predecessors[node] if not self._has_run[predecessor]]
         for key in self._keys_written[node]:
@@ -174,8 +172,8 @@ class GreedyScheduler:
             if not self._pending_predecessors[successor]:
                 heappush(self._ready_heap, (self._time_hints[successor], successor))
             elif self._pending_predecessors[successor] == 1:
-                # `successor` now waits for only one more transaction, T. T may have been postponed because `successor`
-                # reads its write and could not run right after it. That may be possible now, so try T again.
+                # `successor` now waits for only one transaction, T. The scheduler may have postponed T because
+                # `successor` could not follow T directly. Now `successor` may be able to, so try T again.
                 self._mark_ready([other for other in self._predecessors[successor] if self._is_risky[other]])
 
     def _mark_ready(self, nodes: list[int]) -> None:

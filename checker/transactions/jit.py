@@ -30,9 +30,10 @@ def override_compile_threshold(element_count: int) -> Iterator[None]:
 
 
 def compile_kernels_if_total_input_is_large(total_element_count: int) -> contextlib.AbstractContextManager[None]:
-    """Returns a context manager that makes even small calls use numba, if the history as a whole is large.
+    """Returns a context manager that runs all inner loops with numba if the whole history is large.
 
-    For a large history numba is already loaded, so using it for the small calls costs nothing extra.
+    Normally a loop over a small input runs as plain Python, to avoid loading numba. But for a large history, numba is
+    loaded anyway.
     """
     if total_element_count >= _THRESHOLD_STACK[-1]:
         return override_compile_threshold(0)
@@ -40,9 +41,10 @@ def compile_kernels_if_total_input_is_large(total_element_count: int) -> context
 
 
 def run_interpreted_or_compiled(kernel: Callable[..., int], *arguments: Any) -> int:
-    """Calls a function from `numba_kernels.py` and returns its result. It is compiled only if the input is large.
+    """Calls a function from `numba_kernels.py`: as plain Python for a small input, and compiled for a large one.
 
-    Each argument is a number, an array, or a named tuple of those. The function may modify the arrays in place.
+    Each argument is a number, an array, or a named tuple of those. The function may modify the arrays in place. Its
+    result is returned.
     """
     if sum(map(len, _find_arrays_in_arguments(arguments))) >= _THRESHOLD_STACK[-1]:
         # Import numba only for a large input: checking a typical short history takes less time than this import.

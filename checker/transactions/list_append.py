@@ -58,7 +58,8 @@ class ListVersions:
         run_interpreted_or_compiled(numba_kernels.build_write_hash_table, *columns, self._slots, self.duplicate_appends)
         # For each element in `value`, the index of the append that wrote it, or -1 if there is none.
         self.writer = self.look_up_appends(self.key, self.value)
-        # For each append, the index of its element in `value`, or -1 if it is not there. The entry of a read is -1.
+        # For each append, where its element is in `self.value`, which holds the longest read of every key. The entry is
+        # -1 if the element is not there, and for every read.
         self.position = np.full(len(table.kind), -1, np.int32)
         has_writer = self.writer >= 0
         self.position[self.writer[has_writer]] = np.flatnonzero(has_writer)
@@ -75,8 +76,8 @@ class ListVersions:
         columns = table.kind, table.key, table.start, table.length, table.elements
         run_interpreted_or_compiled(numba_kernels.find_prefix_mismatches, *columns, self.longest_read, self.mismatch)
         self.is_consistent[table.key[self.mismatch >= 0]] = False
-        # Mark the keys whose longest read contains an element twice. `position` stores only one index for each element,
-        # so a duplicate is an element that is found at an index other than its stored one.
+        # Mark the keys whose longest read contains an element twice. `position` remembers only one of the two places.
+        # So look for an element that is not at its remembered place.
         positions = np.flatnonzero(self.writer >= 0)
         duplicates = positions[self.position[self.writer[positions]] != positions]
         self.is_consistent[self.key[duplicates]] = False
@@ -93,11 +94,11 @@ class ListVersions:
         return appends
 
     def consistent_reads(self) -> Ints:
-        """Returns the indices of all reads, except for reads of keys whose order of elements is contradictory."""
+        """Returns the indices of all reads, except for reads of keys that have no valid order of elements."""
         return np.flatnonzero((self.table.kind == READ) & self.is_consistent[self.table.key])
 
     def end_positions(self, reads: Ints) -> Ints:
-        """Returns, for each read, the index in `self.value` just after the last element that the read returned.
+        """Returns the index at which each read ends, exclusive, in the array of all keys' elements (`self.value`).
 
         This works only for reads that are a prefix of the longest read of their key.
         """
@@ -200,9 +201,9 @@ def _report_lost_updates(findings: Findings, versions: ListVersions, prior_read:
     table = findings.table
     is_update = (prior_read >= 0) & (table.status[table.txn] == COMMITTED) & versions.is_consistent[table.key]
     updates = np.flatnonzero(is_update)
-    # Give every version of every list its own number, so that reads of the same version are easy to match. A list of n
-    # elements has n + 1 versions, with the lengths 0 to n. `first` reserves only n numbers for each key, so adding the
-    # key's index provides the one extra number.
+    # Give every version of every list its own number, so that reads of the same version are easy to match. `first[key]
+    # + length` is almost enough, but the full list of one key would get the same number as the empty list of the next
+    # key. Adding `key` separates the two.
     version_read = versions.first[table.key] + table.key + table.length[prior_read]
     updates = updates[np.argsort(version_read[updates], kind="stable")]
     sorted_versions = version_read[updates]
@@ -285,8 +286,10 @@ def _incompatible_order_example(versions: ListVersions, read: int) -> AnomalyExa
 def _report_aborted_appends(findings: Findings, versions: ListVersions) -> None:
     """Reports the anomalies in which an aborted transaction's element shows up in a list.
 
-    A read that returns the element is an aborted read (G1a). A committed append after the element is a dirty update.
-    Keys are skipped if their reads disagree on the order of the elements, or contain invalid elements.
+    For example, the append of 1 aborts, but a read returns [1, 2]. That read is an aborted read (G1a). If the append of
+    2 committed, it is a dirty update, because it built on aborted data.
+
+    A key is skipped if its reads disagree on the order, or contain elements that are repeated or were never appended.
     """
     table = findings.table
     aborted = np.flatnonzero((versions.writer >= 0) & (table.status[table.txn[versions.writer]] == ABORTED))
@@ -357,10 +360,10 @@ def _intermediate_read_example(table: TransactionTable, read: int, append: int) 
 
 
 def _next_committed_positions(findings: Findings, versions: ListVersions) -> Ints:
-    """For each element in `versions.value`, finds the nearest committed element at or after it.
+    """For each list element, finds the first element from there on that a committed transaction appended.
 
-    The result holds indices, or `NEVER` where there is none. `versions.value` holds the lists of all keys back to back.
-    So the element found may belong to another key, and callers must check for that.
+    The result holds indices into `versions.value`, or `NEVER` if there is no such element. That array holds the lists
+    of all keys back to back. So the element found may belong to another key, and callers must check for that.
     """
     is_committed = (versions.writer >= 0) & findings.committed[findings.table.txn[versions.writer]]
     positions = np.where(is_committed, np.arange(len(is_committed)), NEVER)
@@ -396,8 +399,8 @@ def _add_observed_edges(findings: Findings, versions: ListVersions) -> None:
         last_appends = np.where(table.length[reads] > 0, versions.writer[np.maximum(read_ends - 1, 0)], -1)
     _add_read_dependencies(findings, reads, last_appends)
 
-    # Add the rw edges, each from a read to the first committed append that the read did not see. No edge is needed if
-    # the reader itself appended the last element that it saw. A ww edge already connects those two transactions.
+    # Add the rw edges, each from a read to the first committed append that the read did not see. Skip a read that ends
+    # with its own transaction's element. That transaction already has a ww edge to the next append.
     overwrites = next_committed[read_ends]
     reads_own_append = (last_appends >= 0) & (table.txn[last_appends] == table.txn[reads])
     has_rw_edge = (overwrites < versions.first[table.key[reads] + 1]) & ~reads_own_append
@@ -426,11 +429,11 @@ def _add_edges_of_inconsistent_keys(findings: Findings, versions: ListVersions, 
 def _add_unread_append_edges(findings: Findings, versions: ListVersions) -> None:
     """Adds the dependency edges for the appends whose elements no read returned.
 
-    For example, the longest read of a key is [1, 2], and 3 and 4 were appended but never read. Both come after 2, so
-    each gets a ww edge from the writer of 2. Each also gets an rw edge from every read of [1, 2].
+    For example, the longest read of a key is [1, 2], and 3 and 4 were appended but never read. Then 3 and 4 both come
+    after the append of 2 (ww edges), and after every read of [1, 2] (rw edges).
 
-    Strictly, a read has an rw edge only to the first append that it missed, but nobody knows whether 3 or 4 was first.
-    Adding both edges creates no false cycle, because the read really does precede both appends.
+    Adya defines an rw edge only to the first missed append, but nobody knows whether 3 or 4 was first. Adding both
+    edges creates no false cycle, because the read really does precede both appends.
     """
     table = findings.table
     appends = np.flatnonzero(_is_unread_append(findings, versions) & versions.is_consistent[table.key])
@@ -495,9 +498,9 @@ def _add_assumed_edges(findings: Findings, versions: ListVersions, assumed_order
 def _merge_with_observed_order(
     versions: ListVersions, assumed_order: VersionOrder, unread_appends: dict[tuple[int, int], int]
 ) -> VersionOrder:
-    """Combines two orders of each list's elements: `assumed_order`, and the order that the reads show.
+    """Returns a copy of `assumed_order`, extended by the order of the elements that the reads show.
 
-    The result is a new object, and covers only the keys in `assumed_order`.
+    `assumed_order` orders the elements of some lists by revision number or real time. Other lists are not added.
     """
     merged: VersionOrder = {}
     for key, successors in assumed_order.items():

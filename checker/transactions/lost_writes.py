@@ -29,7 +29,7 @@ _MAX_TRANSACTIONS = 100_000
 
 
 def find_lost_writes(findings: Findings, meter: BudgetMeter) -> Anomaly | None:
-    """Returns an anomaly that counts one lost write per affected key, or None if no write was lost."""
+    """Reports the acknowledged writes that were lost, at most one per key. Returns None if no write was lost."""
     table = findings.table
     if len(table.operations) > _MAX_TRANSACTIONS:
         return None
@@ -78,16 +78,16 @@ def _find_external_reads_and_writes(table: TransactionTable, *, of_lists: bool) 
     A write matters if other transactions can see it. They can see every append to a list, but only a transaction's last
     write of a register.
 
-    A read matters if its transaction committed. It is left out if the transaction had already made one of these visible
-    writes to the same key.
+    A read matters if its transaction committed. But a read that follows such a write of the same key in its own
+    transaction is left out, because its result reflects that write.
     """
     txn_key_pairs = table.txn.astype(np.int64) << 32 | table.key
     writes = np.flatnonzero(table.kind == WRITE)
     if not of_lists:
         writes = _last_per_group(txn_key_pairs, writes)
     reads = np.flatnonzero((table.kind != WRITE) & (table.status[table.txn] == COMMITTED))
-    # For each read, find its transaction's first write of the same key. If there is none, the lookup gives -1. That
-    # selects the extra last entry, NEVER, which is larger than the index of any read.
+    # Keep only the reads that come before their transaction's first write of the same key. If there is no such write,
+    # the lookup returns -1. That selects the NEVER appended to `writes`, so the read is kept.
     first_write_in_txn = np.append(writes, NEVER)[_find_first_occurrences(txn_key_pairs[writes], txn_key_pairs[reads])]
     return reads[first_write_in_txn > reads], writes
 
@@ -133,8 +133,8 @@ def _find_lists_with_possible_loss(table: TransactionTable, reads: Ints, appends
 def _find_registers_with_possible_loss(table: TransactionTable, reads: Ints, writes: Ints) -> Ints:
     """Returns the keys whose register may have lost a write. This is a cheap filter before the exact check.
 
-    A key qualifies if it was read at least twice after its last write was acknowledged. One read is not enough, because
-    the exact check (`find_worst_violation`) needs two reads to call a write lost.
+    A key qualifies if it was read at least twice after its last write was acknowledged. A single read that misses a
+    write may just be stale, so the exact check (`find_worst_violation`) needs two.
     """
     last_return = np.full(len(table.keys), -1, np.int64)
     np.maximum.at(last_return, table.key[writes], table.returned[table.txn[writes]])

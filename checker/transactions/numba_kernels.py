@@ -22,24 +22,24 @@ WR = 2
 RW = 4
 PROCESS = 8
 # Connecting many transactions to many others would take too many edges. So such dependencies pass through helper nodes
-# that are not transactions. The edges that leave a helper node have the kind AUXILIARY.
+# that are not transactions. The edge into the first helper node has the kind of the dependency. The edges that leave a
+# helper node have the kind AUXILIARY.
 AUXILIARY = 16
 REALTIME = 32
 
-# Anomalies differ in how many rw (anti-dependency) edges their cycle may have. The constants below are the modes of the
-# path search, and each mode puts a different limit on rw edges. To enforce the limit, the search stores one bit with
-# each path, called `state`.
+# Anomalies differ in how many rw (anti-dependency) edges their cycle may have. The next four constants are the modes of
+# the path search, and each puts a different limit on rw edges. To enforce the limit, the search remembers one yes-or-no
+# fact about each path, such as "has used an rw edge". The code calls this bit `state`.
 BASE_ONLY = 0  # A path may use only the edge types in the bit mask `PathRule.base_edges`, such as ww and wr.
-# In this search mode, a path may contain at most one rw edge. The path's `state` bit becomes 1 at that edge.
+# A path may contain at most one rw (anti-dependency) edge. The search sets `state` to 1 once the path has used it.
 SINGLE_RW = 1
 # In this search mode, a path may not contain two rw edges in a row. The path's `state` bit is 1 while its latest edge
 # is an rw edge.
 NONADJACENT_RW = 2
-# In this search mode, a path must start with an rw edge, and may contain more of them. The path's `state` bit becomes 1
-# at the first edge.
+# A path must start with an rw (anti-dependency) edge. The search sets `state` to 1 once that edge is taken.
 #
-# This mode finds G2-item cycles, which have two rw edges in a row. The caller picks an rw edge from A to B, and
-# searches for a path from B back to A.
+# This finds G2-item cycles, which have two rw edges in a row. The caller supplies the first of the two, from A to B.
+# The path from B back to A then starts with the second, and may contain more.
 LEADING_RW = 3
 
 # These constants are indices into `SearchBuffers.counters`.
@@ -75,10 +75,10 @@ class InternalCheckColumns(NamedTuple):
     # which the transaction appends only later. For an append, it means that the element is in the list ahead of one
     # which the transaction appended earlier.
     is_premature: Column
-    # 0 for an append if the same transaction appends to the same key again later.
+    # For an append, this is 1 if it is its transaction's last append to that key, and 0 otherwise.
     is_final: Column
-    # If a transaction reads a key and then appends to it, the entry of its first append holds the index of the latest
-    # read before that append. All other entries are -1.
+    # For a transaction's first append to a key, this is the index of the transaction's previous read of that key. It is
+    # -1 if there is no such read, and for all other operations.
     prior_read: Column
 
 
@@ -88,8 +88,7 @@ class GraphColumns(NamedTuple):
     `component` holds each node's strongly connected component. `returned` holds the event index at which each
     transaction completed.
 
-    The graph also has helper nodes that are not transactions. For `find_shortest_path`, `returned` must have no entries
-    for them, because its length is taken as the number of transactions.
+    Not all nodes are transactions. `find_shortest_path` assumes that exactly the first `len(returned)` nodes are.
     """
 
     first_edge: Column
@@ -106,9 +105,10 @@ class PathRule(NamedTuple):
     mode: int
     # A bit mask of the edge types, such as ww and wr, that a path may use any number of times.
     base_edges: int
-    # The search tracks rw edges with one bit per path, such as "has used an rw edge". This is the bit's first value.
+    # 1 if the search should act as if the path had just taken an rw (anti-dependency) edge when it starts, else 0.
     initial_state: int
-    # Says which value the path's rw-tracking bit must have at the end: 0b01 for 0, 0b10 for 1, and 0b11 for either.
+    # The search keeps a flag for each path, such as "has used an rw edge". This says whether a path may end with the
+    # flag clear (0b01), with the flag set (0b10), or either way (0b11).
     accepting_states: int
 
 
@@ -308,10 +308,10 @@ def find_earliest_reachable_completions(
     """For each transaction T, finds the earliest completion among the transactions that can be reached from T.
 
     The result is stored in `earliest`. Paths use only the edge types in the bit mask `base_edges`. Those edges must
-    form no cycle, and `order` must list the nodes in reverse topological order.
+    form no cycle, and `order` must list the transactions in reverse topological order.
 
-    `earliest_via_rw` gets the same result for paths that also have exactly one rw edge. This second result is correct
-    only after two calls. An rw edge may lead to a node whose entry in `earliest` the first call has not computed yet.
+    `earliest_via_rw` gets the same result for paths that also have exactly one rw edge. It is computed from the
+    finished `earliest`, so it is correct only after this function has been called twice.
     """
     for node in order:
         best = NEVER
@@ -330,10 +330,12 @@ def find_earliest_reachable_completions(
 
 
 def track_rw_edges_on_path(kind: int, state: int, mode: int, base_edges: int) -> int:
-    """Checks whether a path may continue with an edge of type `kind`, under the limit that `mode` puts on rw edges.
+    """Checks whether a path may continue with an edge of type `kind`, without using too many rw edges.
 
-    `state` is one bit that describes the path so far. In the mode SINGLE_RW, for example, it is 1 if the path has
-    already used an rw edge. Returns the new value of that bit, or -1 if the edge is forbidden.
+    For example, `mode` SINGLE_RW allows one rw (anti-dependency) edge. `state` is then 0 before that edge and 1 after
+    it, and a second rw edge is refused.
+
+    Returns the new `state`, or -1 if the edge is refused.
     """
     if kind == AUXILIARY:
         return state
@@ -348,13 +350,15 @@ def track_rw_edges_on_path(kind: int, state: int, mode: int, base_edges: int) ->
     return state
 
 
-# `find_shortest_path` runs a breadth-first search from each node in `starts`, and keeps the shortest path found.
+# `find_shortest_path` runs a breadth-first search from each node in `starts`, and keeps the shortest path found. It
+# stores the edges of that path in `buffers.path`, last edge first.
 #
-# The search from `starts[i]` succeeds when it reaches `goals[i]`, or a transaction that returned before the event index
-# `limits[i]`. It stays within one strongly connected component. It stops early once it can no longer beat the best path
-# so far.
+# The search from `starts[i]` can succeed in two ways:
+# - It reaches the node `goals[i]`.
+# - It reaches a transaction that returned before the event index `limits[i]`. This finds cycles that a real-time edge
+#   closes.
 #
-# The edges of the best path are stored in `buffers.path`, last edge first.
+# Each search stays within one strongly connected component, and stops once it cannot beat the best path so far.
 def find_shortest_path(
     starts: Column, goals: Column, limits: Column, graph: GraphColumns, rule: PathRule, buffers: SearchBuffers
 ) -> int:
@@ -368,7 +372,8 @@ def find_shortest_path(
             break
         counters[VISIT_STAMP] += 1
         stamp = counters[VISIT_STAMP]
-        # A queue entry is `2 * node + state`, where `state` is the bit that tracks the rw edges on the path.
+        # A queue entry packs a node and a flag as `2 * node + flag`. The flag describes the path to the node, for
+        # example whether it has used an rw edge.
         queue[0] = starts[start] * 2 + rule.initial_state
         visited[queue[0]] = stamp
         parent[queue[0]] = -1
@@ -397,8 +402,9 @@ def find_shortest_path(
                     if is_end and rule.accepting_states >> state & 1:
                         end = successor
                         break
-                    # A path through helper nodes counts as a single dependency. So an edge that leaves a helper node
-                    # adds no length, and its target joins the current level of the breadth-first search.
+                    # Some graph nodes are not transactions, and only pass a dependency on. An edge that leaves such a
+                    # node adds nothing to the path's length, so its target joins the current level of the breadth-first
+                    # search.
                     if node >= txn_count:
                         queue[queue_size] = successor
                         queue_size += 1

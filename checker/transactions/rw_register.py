@@ -33,8 +33,9 @@ _MOPS_PER_BUDGET_STEP = 8
 class _RegisterMops:
     """Holds the reads and writes of register transactions as Python lists, with two lookup tables for the writes.
 
-    `write_by_version` maps (key, value) to the index of the write. It points to an aborted write only if no other
-    transaction wrote that value. `final_write` maps (transaction, key) to the index of the last write of that key.
+    - `write_by_version` maps (key, value) to the index of the write. If a client retried an aborted write, the retry
+      wins.
+    - `final_write` maps (transaction, key) to the index of the transaction's last write of that key.
     """
 
     def __init__(self, table: TransactionTable) -> None:
@@ -188,7 +189,7 @@ def _add_dependency_edges(
         write = mops.write_by_version.get(version)
         if write is not None and committed[txn[write]]:
             edges.add(txn[write], txn[read], numba_kernels.WR, read)
-    # Maps a key and then a value to the committed write of that value.
+    # `committed_writes[key][value]` is the index of the committed write that stored `value` in `key`.
     committed_writes: dict[int, dict[int, int]] = {}
     for (key, value), write in mops.write_by_version.items():
         if committed[txn[write]]:
@@ -196,7 +197,7 @@ def _add_dependency_edges(
     cyclic_keys = report_cyclic_versions(findings, assumed_order)
 
     def find_writers(key: int, values: Iterable[int]) -> list[tuple[int, int]]:
-        """Returns a (transaction index, micro-operation index) pair for each committed write of these values."""
+        """Finds the committed writes of `values` to `key`, as (transaction index, micro-operation index) pairs."""
         writes = committed_writes[key]
         return sorted((txn[writes[value]], writes[value]) for value in values if value in writes)
 

@@ -387,8 +387,8 @@ def _store_revisions(
         if len(table.length) and isinstance(value, list | tuple):
             value = value[-1] if value else None
         key_code = key_codes.get(freeze(key))
-        # The table leaves out the reads of uncommitted transactions. A key that appears only in such reads is not in
-        # the table, so its revision is not needed.
+        # Skip a key that is not in the table, because it has no writes to put in order. This happens if the key appears
+        # only in reads of uncommitted transactions, which the table leaves out.
         if key_code is None:
             continue
         value_code = int(encoder.encode([value])[0])

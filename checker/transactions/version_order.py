@@ -1,8 +1,10 @@
-"""Derives version orders from assumptions about the store: that keys are linearizable, or that revisions are ordered.
+"""Derives the order in which each key's values were written, from assumptions about the store.
 
-If each key is linearizable on its own, its versions follow real time. Suppose that T1 returned before T2 began. Then
-the last version of the key that T1 read or wrote precedes the first version that T2 read or wrote, unless they are the
-same. If the store reports the revision at which it wrote each version, the versions are ordered by revision.
+There are two sources:
+
+- If the store reports a revision number with each value, the values are ordered by revision.
+- If each key is linearizable on its own, its values follow real time. For example, T1 reads x = 1 and returns, and then
+  T2 begins and reads x = 2. So 1 was written before 2.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ _MAX_VERSIONS_IN_MESSAGE = 4
 
 
 def derive_assumed_version_order(findings: Findings, *, linearizable_keys: bool) -> VersionOrder:
-    """Returns the order that follows from the reported revisions and, if `linearizable_keys` is set, from real time."""
+    """Orders each key's values by the store's revision numbers, and also by real time if `linearizable_keys` is set."""
     pairs = list(_order_by_revision(findings.table))
     if linearizable_keys:
         pairs += _order_by_real_time(findings)
@@ -54,7 +56,7 @@ def _order_by_real_time(findings: Findings) -> Iterator[tuple[int, int, int]]:
     """Derives the order of each key's values from real time, and yields it as (key, earlier value, later value).
 
     Suppose that T1 returned before T2 began, and both used the same key. Then the value that T1 last read or wrote
-    comes before the value that T2 first read or wrote.
+    comes before the value that T2 first read or wrote, unless they are the same value.
 
     Yielding all such pairs would take quadratic time. So the pair (T1, T2) is skipped if another transaction on that
     key ran entirely between them. The skipped pairs follow by transitivity.
@@ -73,8 +75,8 @@ def _order_by_real_time(findings: Findings) -> Iterator[tuple[int, int, int]]:
         returned = int(table.returned[txn])
         if returned < NEVER:
             events.append((returned, True, key, txn))
-    # For each key, the most recently completed transactions. A transaction is removed once another one has run from
-    # start to end after it. So a set is never larger than the number of concurrent transactions.
+    # Maps each key to the transactions on it that completed most recently. A transaction is removed once a newer one
+    # has both begun and completed after it. So the transactions of one key all overlap in time, and are few.
     frontiers: dict[int, set[int]] = {}
     frontier_at_invocation: dict[tuple[int, int], set[int]] = {}
     for _, is_completion, key, txn in sorted(events):

@@ -103,15 +103,16 @@ class OrderConstraints:
         table = facts.table
         txns = facts.transactions()
         # For snapshot isolation, each transaction is split into two nodes. Its begin node does the reads, and its
-        # commit node does the writes. Snapshot isolation holds exactly if these nodes have a serial order in which no
-        # two writers of a key overlap (see `_add_write_locks`).
+        # commit node does the writes. Snapshot isolation holds exactly if these nodes can be put in a serial order.
+        # (`_add_write_locks` also keeps the writers of a key from overlapping.)
         #
-        # This works because an rw edge leads from a begin to a commit, and all other edges lead from a commit to a
-        # begin. So a cycle with two rw edges in a row, which snapshot isolation allows, is no longer a cycle after the
-        # split.
+        # The split breaks exactly the cycles that snapshot isolation allows: those with two rw edges in a row. An rw
+        # edge leads from a begin to a commit, so a second rw edge cannot follow it. All other dependencies lead from a
+        # commit to a begin.
         is_split = cycle_kind == G_NONADJACENT
-        # A model that forbids only G-single does not need one serial order that explains all reads. A read may then
-        # miss a newer write, unless a chain of dependencies leads from that write to the reader.
+        # Some models forbid only the cycles with at most one rw edge (G-single). Under those, different readers may see
+        # the writes in different orders. A reader has to see a write only if a chain of dependencies leads from the
+        # write to the reader.
         self.needs_serial_order = cycle_kind != G_SINGLE
         self._txns = txns
         self._nodes_per_txn = 2 if is_split else 1
@@ -206,25 +207,25 @@ class OrderConstraints:
     def _add_realtime_version_edges(self, facts: OrderFacts) -> None:
         """Adds edges that order the values of each key by real time.
 
-        Suppose that T1 read or wrote the value A, and returned before T2 began. If T2 read or wrote the value B, then A
-        was written before B. The other constraints imply this too, but the search would need many steps to derive it.
+        For example, T1 reads x = 1 and returns, and then T2 begins and reads x = 2. So 1 was written before 2. The
+        search for an order of the writes could deduce this by itself, but would need many steps.
         """
         for spans in _compute_access_spans(facts).values():
             versions = sorted(
                 (first_return, writer) for writer, (first_return, _) in spans.items() if writer != INITIAL
             )
-            # To save edges, the loop links the key's writers into a timeline of helper nodes. The helper `chain_base +
-            # i` comes after the first i writers in `versions`. So a single edge from that helper puts a transaction
-            # after all i writers.
+            # An edge for every pair of writers would be too many, so the loop adds a chain of extra graph nodes. Node
+            # `chain_base + i` comes after the first i writers in `versions`. One edge from that node then orders a
+            # transaction after all i writers.
             chain_base = len(self.time_hints) - 1
             for index, (first_return, writer) in enumerate(versions):
                 last_invocation = spans[writer][1]
                 earlier_count = bisect_left(versions, (last_invocation, INITIAL))
                 if index and earlier_count:
                     self.edges.append((chain_base + min(earlier_count, index), self._begin_node[writer]))
-                # The timeline covers only the writers earlier in `versions`. A later one may also have to come first,
-                # if the two values were in use at the same time. That needs a direct edge. The edges stay few, because
-                # the loop stops at the first contradiction.
+                # A writer that is later in `versions` may still have to come before this one. That happens if a
+                # transaction began after the other value was written, and read or wrote this value. Add an edge for
+                # each such writer. There are few of them, unless real time contradicts itself, which ends the loop.
                 for _, other_writer in versions[index + 1 : earlier_count]:
                     self.edges.append((self._commit_node[other_writer], self._begin_node[writer]))
                     if spans[other_writer][1] > first_return:
@@ -238,10 +239,10 @@ class OrderConstraints:
 
 
 def _compute_access_spans(facts: OrderFacts) -> dict[int, dict[int, tuple[int, int]]]:
-    """Finds out when each value of each key was in use, from the transactions that read or wrote that value.
+    """Finds out when each value of each key was in use.
 
-    `result[key][writer]` describes the value that `writer` wrote. It holds two event indices: when the first of those
-    transactions completed, and when the last of them was invoked.
+    `result[key][writer]` is a pair of event indices for the value that `writer` wrote. The first is the earliest
+    completion of any transaction that read or wrote the value. The second is the latest invocation of one.
     """
     table = facts.table
     accesses = [(key, txn, txn) for key, txn in facts.writes]

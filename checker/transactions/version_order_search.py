@@ -55,10 +55,10 @@ def find_transactions_without_valid_order(
 def _schedule_greedily(facts: OrderFacts, cycle_kind: str, suffix: str, meter: BudgetMeter) -> list[int]:
     """Tries to find a serial order of the transactions with a few quick attempts that never backtrack.
 
-    The first attempts add stricter rules than requested, such as real-time order. Extra rules leave fewer wrong choices
-    to make, and an order that obeys them obeys the requested rules too.
+    The first attempt aims at strict serializability, even if the consistency model is weaker. Real time then guides the
+    choices, and a strictly serializable order satisfies the weaker models too. Later attempts demand less.
 
-    Returns [] on success. Otherwise it returns the transactions that the last attempt could not place.
+    Returns [] on success, or else the transactions that the last attempt could not place.
     """
     cycle_kinds = [G2_ITEM]
     if cycle_kind != G2_ITEM:
@@ -124,8 +124,8 @@ def has_valid_version_order(constraints: OrderConstraints, meter: BudgetMeter) -
         if not undecided:
             return True
         if constraints.needs_serial_order:
-            # For a serial order, ordering two writes adds all the edges that their order implies. Such a pair never has
-            # to be checked again, so keep only the undecided pairs.
+            # When the search looks for a serial order, two writes that have been ordered never need another check. So
+            # pass on only the pairs of writes that are still undecided.
             pairs = undecided
         key, first, second = undecided[0]
         # Try both orders of the two writes. The stack is last in, first out, so (first, second) is explored first.
@@ -192,8 +192,9 @@ class _PartialOrder:
             meter.spend(1 + len(pairs) // 8, 16 * node_count * (node_count // 8 + 32))
             if not has_changed:
                 return undecided
-            # For a serial order, a pair of writes that has been ordered never has to be checked again. For the other
-            # consistency models, a later edge can still put that pair on a forbidden cycle, so all pairs are rechecked.
+            # If the model needs a serial order, two writes that have been ordered never need another check. Under
+            # weaker models, an edge that is added later can still make their order invalid. So those models recheck all
+            # pairs.
             if self._needs_serial_order:
                 pairs = undecided
 

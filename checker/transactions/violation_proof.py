@@ -40,14 +40,14 @@ class Refutation:
     Usually one dependency cycle proves a violation. But if the order of some writes is unknown, each possible order may
     create a different cycle. The proof must then go through the cases.
 
-    Each step in `proof` assumes an order of two writes and shows the resulting cycle. `kind` names the mildest anomaly
-    among these cycles. `proof` is empty if the violation is certain, but no proof of this simple form was found.
+    Each step in `proof` assumes an order of two writes and shows the resulting cycle. Each of these cycles is at least
+    as severe as the anomaly `kind`. `proof` is empty if the violation is certain, but no such simple proof was found.
     """
 
     def __init__(self, findings: Findings, facts: OrderFacts, consistency_model: str, meter: BudgetMeter) -> None:
         query = consistency_models.get_forbidden_cycle_kinds(consistency_model)
-        # A `Refutation` is built only for consistency models that depend on the order of the writes, and all of those
-        # have a `cycle_kind`.
+        # This assertion is for the type checker. `cycle_kind` is None only if the order of the writes cannot affect the
+        # verdict, and then nobody asks for this proof.
         assert query.cycle_kind is not None
         core = minimize_transactions_without_valid_order(facts, query.cycle_kind, query.suffix, meter)
         self._findings = findings

@@ -1,16 +1,16 @@
 """Finds anomalies in which a transaction sees only part of what it should, such as fractured reads.
 
-The consistency models between read committed and snapshot isolation are defined by these anomalies. Adya's kinds of
-cycles are too coarse for these models, which allow some cycles of a kind and forbid others.
+These anomalies separate the consistency models between read committed and snapshot isolation. Adya's kinds of cycles,
+such as G-single, are too coarse to tell those models apart.
 
 In the first four anomalies, a transaction T misses a write of another transaction, W:
 
 | anomaly | T should have seen the write because ... | weakest model that forbids it |
 |---|---|---|
-| observed-transaction-vanishes | T had already read from W | monotonic atomic view |
-| fractured-read | T reads from W, earlier or later | read atomic |
-| G-monotonic | T had already read from W, directly or indirectly | monotonic view |
-| causality-violation | T reads from W, earlier or later, directly or indirectly | causal consistency |
+| observed-transaction-vanishes | an earlier read of T saw W | monotonic atomic view |
+| fractured-read | any read of T saw W | read atomic |
+| G-monotonic | an earlier read of T saw W, directly or indirectly | monotonic view |
+| causality-violation | any read of T saw W, directly or indirectly | causal consistency |
 
 "Indirectly" means, for example, that T reads from a transaction that read from W.
 
@@ -19,8 +19,8 @@ Two more anomalies are found here:
 - In a long fork, transactions disagree on the order of the commits. Prefix consistency forbids this.
 - G-update is a cycle with at most one read-only transaction. Update serializability forbids this.
 
-Every finding is certain, because it does not depend on any unknown order of writes. `consistency_models.py` cites the
-papers that define the models.
+The checks never guess the order of writes, so every finding is certain. `consistency_models.py` cites the papers that
+define the models.
 """
 
 from __future__ import annotations
@@ -149,8 +149,9 @@ class _ReadsFromGraph:
         for read, writer in self._iter_required_writes(rule):
             if read.source is None or self._is_list_append:
                 return self._missed_write_example(read, writer, rule)
-            # The read had to see the write of `writer` or a newer one, and it returned the value of `read.source`.
-            # That is legal only if `writer` wrote first. Record this order; a cycle of such orders is a violation.
+            # The read should have seen the value from `writer`, but it returned the value from another transaction,
+            # `read.source`. That is legal only if `read.source` overwrote the value from `writer`. So record that
+            # `writer` came first. A cycle of such orders is a violation.
             predecessors.setdefault(read.source, set()).add(writer)
             reasons.setdefault((writer, read.source), read)
         for writer, source in pairwise(_find_cycle(predecessors)):
@@ -164,7 +165,7 @@ class _ReadsFromGraph:
         For example, a transaction W writes x and y. A transaction that reads y from W should also see W's write of x.
         `rule` says exactly which writes must be seen.
 
-        A yielded pair is only a suspect, because the read may have returned an even newer value.
+        Such a read is not necessarily a violation, because it may have returned an even newer value.
         """
         ancestors = self._compute_ancestors() if rule.is_transitive else {}
         for txn, reads in self._meter.iter_with_budget(self._reads_by_txn.items()):

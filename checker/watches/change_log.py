@@ -25,8 +25,8 @@ class ChangeLog:
     def __init__(self, updates: Sequence[KeyUpdate], streams: Sequence[Stream], meter: BudgetMeter) -> None:
         self.anomalies: list[WatchAnomaly] = []
         self._acknowledged: dict[KeyChange, Op] = {}
-        # The changes that a watch delivered but no client got acknowledged. Each maps to the first watch that delivered
-        # it, and to the operation that received the event.
+        # The changes that are known only from watch events, because no client received an acknowledgment for them. Each
+        # maps to the first watch that delivered it, and to the client operation that recorded the delivery.
         self._observed: dict[KeyChange, tuple[Stream, Op]] = {}
         self._indeterminate: dict[tuple[str, Hashable], deque[Op]] = defaultdict(deque)
         self._failed: dict[tuple[str, Hashable], Op] = {}
@@ -152,8 +152,8 @@ def _get_key(change: KeyChange) -> str:
 def _find_earliest_discard_times(updates: Sequence[tuple[int | None, Op]], kept_versions: int) -> dict[int, int]:
     """Maps each revision of one key to the earliest event index at which the store may have discarded it.
 
-    The store keeps only the latest `kept_versions` changes of the key. So it may discard a revision once that many
-    newer updates have been invoked. Revisions that never reach this point are left out.
+    For example, if the store keeps 2 versions per key, it may discard a revision once 2 newer updates have been
+    invoked. A revision with fewer than `kept_versions` newer updates is left out of the result.
 
     An update with an unknown revision is assumed to be newer than all others.
     """
@@ -188,7 +188,10 @@ def _describe_invented_event(change: KeyChange, stream: Stream, receiver: Op) ->
 
 
 def _find_decreasing_revisions(acknowledged: dict[KeyChange, Op]) -> Iterator[WatchAnomaly]:
-    """Finds updates that got no higher revision than an update which had completed before they began."""
+    """Finds revisions that contradict real time.
+
+    If update A completed before update B began, then B must get a higher revision than A.
+    """
     by_completion = deque(sorted(acknowledged, key=lambda change: acknowledged[change].returned or 0))
     highest: KeyChange | None = None
     for change, op in sorted(acknowledged.items(), key=lambda pair: pair[1].invoked):

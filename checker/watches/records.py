@@ -9,7 +9,7 @@ from ..history import Op
 
 
 class KeyChange(NamedTuple):
-    """A key got a value at a revision. The value of a delete is None."""
+    """Describes one change in the store: `key` was set to `value` at `revision`. For a delete, `value` is None."""
 
     revision: int
     key: str
@@ -26,7 +26,10 @@ class KeyUpdate(NamedTuple):
 
 
 class Delivery(NamedTuple):
-    """An event that the operation `op` received. Without a `change`, it is a progress notification."""
+    """One event that a watch delivered. `change` is None if the event is a progress notification.
+
+    `op` is the operation in the history with which the client received the event.
+    """
 
     revision: int
     change: KeyChange | None
