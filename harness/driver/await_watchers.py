@@ -1,10 +1,9 @@
 """Waits at the end of a run until every watcher has received the last acknowledged change.
 
-A watcher is a client that receives a stream of changes, like an etcd watch. It first gets a moment to catch up on its
-current stream. If it is still behind, it opens a new stream, because a fault may have silently broken the old
-connection. The checker later decides whether a stream has stalled (`checker/models/watch.py`).
+A watcher is a client that receives a stream of changes, like an etcd watch. A fault may have silently broken its
+connection. So a watcher that is still behind after a short wait opens a new stream.
 
-A node with a damaged file is allowed to stop serving watches. It is reported as unresponsive, not as a violation.
+The checker decides later whether a stream has stalled (`checker/models/watch.py`).
 """
 
 from __future__ import annotations
@@ -37,8 +36,8 @@ def await_watchers(loop: LoopState) -> None:
     loop.progress.print_message("waiting until all watchers have received the last change")
     worker_by_node = {loop.home_node_of(worker): worker for worker in loop.workers}
     damaged_nodes = corrupted_nodes(log)
-    # The loop below stops at the first watcher that cannot catch up. Nodes with damaged files come last, so that a
-    # stuck watcher on a damaged node cannot keep the healthy nodes from being tested.
+    # Test the healthy nodes first, and nodes with damaged files last. The loop below stops as soon as one watch is
+    # stuck, which is likely on a damaged node.
     nodes = sorted(loop.nodes_expected_to_serve(), key=lambda node: node in damaged_nodes)
     for workload, revision in loop.newest_revisions.items():
         for node in nodes:
@@ -49,7 +48,10 @@ def await_watchers(loop: LoopState) -> None:
 
 
 def _catch_up(loop: LoopState, worker: Worker, op: Op) -> bool:
-    """Returns whether the watcher has passed the revision `until`. Reports the node if its watches keep failing."""
+    """Waits until a watch client has received all changes up to the revision `until`. Returns whether it has.
+
+    If its watch requests keep failing, the node that serves them is recorded as unresponsive.
+    """
     result = _run_watch(loop, worker, op, round(OLD_STREAM_TIMEOUT_NS * loop.log.time_scale))
     is_damaged = loop.home_node_of(worker) in corrupted_nodes(loop.log)
     deadline_ns = loop.new_recovery_deadline()
@@ -64,8 +66,9 @@ def _catch_up(loop: LoopState, worker: Worker, op: Op) -> bool:
         if result is not None and result["next"] > result["start"]:
             deadline_ns = loop.new_recovery_deadline()
         elif result is not None and result["next"] <= op.value["until"]:
-            # The new stream has delivered nothing. If the node's files are damaged, the stall is reported here.
-            # Otherwise the checker finds the stall in the history.
+            # The watch was reopened, but still delivers no changes. On a healthy node that is a violation, which the
+            # checker finds in the history. A node with damaged files may stop serving, so it is only recorded as
+            # unresponsive.
             if is_damaged:
                 _report_unresponsive_node(loop, worker, op)
             return False
@@ -73,10 +76,11 @@ def _catch_up(loop: LoopState, worker: Worker, op: Op) -> bool:
 
 
 def _resume_and_wait(loop: LoopState, worker: Worker, op: Op, *, may_stall: bool) -> dict[str, Any] | None:
-    """Opens a new stream for the watcher, and waits for changes on that stream.
+    """Reopens a watch, and waits for it to deliver changes.
 
-    The checker reports a stall only if a single operation both opens a stream and waits in vain. With `may_stall`,
-    opening and waiting are therefore sent as two operations, so that a stall is not reported.
+    Normally both steps form one operation, and the checker reports a violation if no change arrives. Pass `may_stall`
+    if the node is allowed to deliver nothing. The steps are then sent as two operations, which the checker does not
+    report.
     """
     timeout_ns = loop.recovery_timeout_ns
     if not may_stall:
@@ -89,7 +93,7 @@ def _resume_and_wait(loop: LoopState, worker: Worker, op: Op, *, may_stall: bool
 
 def _report_unresponsive_node(loop: LoopState, worker: Worker, op: Op) -> None:
     # Blame the node only if some watch has worked in this run. If none has, the adapter may simply be misconfigured,
-    # for example with a wrong password.
+    # for example with a wrong password. The checker's verdict is then unknown.
     if loop.has_watch_delivered_change:
         loop.log.unresponsive_nodes.append((op.workload, loop.home_node_of(worker)))
 

@@ -27,8 +27,8 @@ def run_due_fault_actions(loop: LoopState, now_ns: int) -> None:
             loop.cluster.inject(fault)
         loop.kills_awaiting_leader.clear()
     if loop.fault_timing.must_hold(scheduler, loop.unrecovered_faults, now_ns):
-        # The cluster is not ready for another fault, so postpone all remaining faults. The next fault may already be
-        # overdue. So the delay is measured from that fault's due time, which moves the fault into the future.
+        # The cluster is not ready for another fault, so postpone all remaining faults. If the next fault is overdue,
+        # add that time to the delay. For example, a fault that is 3 s overdue would still be due after a delay of 1 s.
         scheduler.suspend_schedule(min(now_ns, scheduler.next_due_ns), now_ns + RETRY_INTERVAL_NS)
         loop.log.faults_delayed = True
     for action in scheduler.pop_due_actions(now_ns):
@@ -68,8 +68,8 @@ def _apply_scheduler_action(loop: LoopState, action: SchedulerAction, now_ns: in
         case StartFault():
             _start_fault(loop, action)
         case EndFault():
-            # A fault that kills the leader waits while there is no leader, and may still be waiting when its end is
-            # due. Only an injected fault can be healed, so it is injected now.
+            # It is time to end this fault. A kill of the leader may not even have started, because there was no leader.
+            # Inject it now, since `heal` works only on injected faults.
             if waiting_kill := loop.kills_awaiting_leader.pop(action.fault_id, None):
                 loop.cluster.inject(waiting_kill)
             loop.cluster.heal(action.fault_id)
@@ -81,8 +81,9 @@ def _apply_scheduler_action(loop: LoopState, action: SchedulerAction, now_ns: in
 def _start_fault(loop: LoopState, action: StartFault) -> None:
     fault = action.fault
     if loop.fault_timing.would_exceed_outage_limit(fault, loop.unrecovered_faults):
-        # Skip this fault, because it would take down too many nodes. Such a fault is normally postponed before it gets
-        # here. That does not work if an event triggered it, or if two faults were due at the same time.
+        # Skip this fault, because it would take down too many nodes. Normally the fault would have been postponed
+        # instead. But that is not possible if it reacts to an event such as an election, or is due at the same time as
+        # another fault.
         del loop.fault_scheduler.active_faults[fault.id]
         evidence = {"reason": "another fault had taken down as many nodes of its role as `at_most_down` allows"}
         handle_fault_progress(loop, FaultProgress(fault.id, FaultPhase.NOT_REACHED, loop.cluster.now(), {}, evidence))
@@ -99,8 +100,10 @@ def _start_fault(loop: LoopState, action: StartFault) -> None:
 def _must_wait_for_leader(loop: LoopState, fault: Fault) -> bool:
     """Returns whether a fault that kills the leader must be postponed, because there is no leader right now.
 
-    The fault is meant to force an election, which killing some other node would not do. Only faults with a fixed start
-    time are postponed. One that starts upon an event is meant to hit that exact moment.
+    The fault is meant to force an election, and killing some other node would not do that.
+
+    Only faults with a fixed start time are postponed. A fault that reacts to an event, such as a vote, must run at
+    once.
     """
     is_timed_leader_kill = (
         fault.family in NODE_KILLING_TYPES and "leader" in fault.targets and isinstance(fault.at, int)

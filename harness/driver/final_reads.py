@@ -119,7 +119,7 @@ def _find_idle_worker_for_node(loop: LoopState, node: str) -> int | None:
 
 
 def run_final_reads(loop: LoopState) -> None:
-    """Reads every key from every node at the end of the run. Retries missing reads until the recovery timeout."""
+    """Reads every key from every node at the end of the run. Retries failed reads until the recovery timeout."""
     reads = loop.load.final_ops()
     pending = [PendingFinalRead(op, node) for node in loop.nodes_expected_to_serve() for op in reads]
     loop.log.final_read_count = len(reads)
@@ -136,8 +136,8 @@ def run_final_reads(loop: LoopState) -> None:
         # Retrying is pointless if all reads have succeeded, or if only nodes that keep crashing are left.
         if {read.node for read in pending} <= loop.log.crash_looping_nodes(started_at_ns):
             break
-        # Pause before retrying the missing reads. `poll_cluster` would not give a real pause, because it returns as
-        # soon as any node reports an event.
+        # Pause before retrying the reads that failed. `poll_cluster` is no use as a pause, because it returns as soon
+        # as any node reports an event.
         wait_before_retry(loop, deadline_ns)
     _record_missing_reads(loop, _list_missing_reads(loop, reads))
 

@@ -1,7 +1,8 @@
 """Runs the phases in which clients send operations: first without faults (the baseline), and then with faults.
 
 A run passes only if it has tested enough, for example if enough operations have succeeded. A run that falls short may
-be extended to twice its planned length. Either the baseline lasts longer, or extra faults follow the planned ones.
+be extended to at most twice its planned length. Either the baseline lasts longer, or extra faults follow the planned
+ones.
 
 Replays and runs with `--faults chaos` are not extended in this way. They run past their planned end only to let a fault
 with several steps finish.
@@ -61,8 +62,8 @@ def run_load(loop: LoopState, until_ns: int) -> None:
 def run_baseline(loop: LoopState) -> None:
     """Runs the fault-free first phase of a run, which shows that the store works at all.
 
-    The phase lasts until enough operations of each kind have succeeded. If that takes longer than planned, all faults
-    and the end of the run are postponed by the same time.
+    The phase lasts until enough operations of each kind have succeeded. If it takes 2 s longer than planned, for
+    example, all faults and the end of the run move 2 s later.
     """
     log = loop.log
     if loop.latest_end_ns == loop.end_ns:
@@ -106,8 +107,8 @@ def extend_run_until_pass_criteria_met(loop: LoopState) -> None:
     if not _can_extend_run(loop):
         return
     if log.faults_delayed:
-        # Cancel the postponed faults that have not started yet. The next line checks whether enough faults have run,
-        # and must not count on faults that will never start.
+        # Some faults were delayed because the cluster was slow to recover. Cancel any that are still waiting, so that
+        # the next line sees how many faults really ran.
         end_or_cancel_remaining_faults(loop)
     unmet = find_criteria_needing_longer_run(log)
     if not unmet:
@@ -116,8 +117,8 @@ def extend_run_until_pass_criteria_met(loop: LoopState) -> None:
     _announce_extension(loop, unmet)
     end_or_cancel_remaining_faults(loop)
     loop.end_ns = loop.latest_end_ns
-    # Checking whether the run has tested enough by now means scanning its whole history. So the longer the run, the
-    # less often that is checked.
+    # The loop below checks repeatedly whether the run can pass yet. Each check scans the whole history, so long runs
+    # check less often.
     check_interval_ns = max(RETRY_INTERVAL_NS, loop.plan.end_ns // 100)
     while unmet or loop.fault_scheduler.active_faults:
         if loop.elapsed_ns() >= loop.latest_end_ns or loop.should_stop_load():
@@ -136,9 +137,8 @@ def extend_run_until_pass_criteria_met(loop: LoopState) -> None:
 def _can_extend_run(loop: LoopState) -> bool:
     """Returns whether the run may last longer than planned.
 
-    It may not if the cluster has had time to elect a leader since the last fault, but has still served no operation.
-    The cluster must recover within a time limit, and a longer run would give it extra time, which could hide a liveness
-    violation.
+    Returns False if the cluster seems stuck: it has served no operation since the last fault, despite having had time
+    to elect a leader. Extra time could let a stuck cluster recover, which would hide a liveness violation.
     """
     if loop.end_ns >= loop.latest_end_ns or loop.should_stop_load():
         return False

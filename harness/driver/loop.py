@@ -69,10 +69,11 @@ def create_run_loop_state(
         load = _create_generated_load(plan, cluster.timing, timeouts)
     else:
         load = ScriptedLoad(operations, timeouts)
-    # A run that has tested too little to pass may be extended to twice its length. Three kinds of run may not:
-    # - A replay, because it must end when its recorded operations do.
-    # - A run without a fault-free first phase. A bug search makes thousands of these, so they must stay short.
-    # - A repeat of a run that was extended, because it already has the extended length.
+    # A run needs enough successful operations and faults to pass. If it falls short, it may be extended to at most
+    # twice its length. These runs are never extended:
+    # - A replay of recorded operations. It must end when the recording does.
+    # - A run that starts its faults at once. Such runs are for searching for bugs quickly, and must stay short.
+    # - A run that copies its timing from an extended run. It is long enough already.
     may_extend = not is_replay and log.baseline_end_ns > 0 and not log.planned_faults_end_ns
     latest_end_ns = plan.end_ns * 2 if may_extend else plan.end_ns
     return LoopState(
@@ -106,8 +107,8 @@ def _create_generated_load(plan: Plan, timing: ClusterTiming, timeouts: TimeoutS
     read_only_clients = range(0)
     node_count = len(plan.topology.client_nodes)
     if timing.has_read_only_clients and has_reads and plan.concurrency >= 2 * node_count:
-        # The last few clients only read, one for each node. Clients are assigned to nodes round-robin, so any
-        # `node_count` consecutive clients belong to different nodes.
+        # Give each node one client that only reads. Clients are assigned to nodes round-robin, so the last `node_count`
+        # clients cover every node once.
         read_only_clients = range(plan.concurrency - node_count, plan.concurrency)
     load = GeneratedLoad(mix, timeouts, plan.rate, plan.seed, plan.concurrency, read_only_clients)
     if not plan.side:

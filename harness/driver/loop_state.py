@@ -23,7 +23,8 @@ from splitbrain.workloads.generator import Op
 RETRY_INTERVAL_NS = 100 * MILLISECOND
 # The load stops if a node keeps crashing. Only the crashes within this most recent period are counted.
 CRASH_LOOP_WINDOW_NS = 10 * SECOND
-RECOVERY_PROBE_KEY = "healed"  # The loop updates this key to test that a healed cluster commits. No workload uses it.
+# After the faults, the harness writes to this key to test that the cluster accepts updates again. No workload uses it.
+RECOVERY_PROBE_KEY = "healed"
 FINAL_ATTEMPT_TIMEOUT_MS = 1000
 # The reads and writes that test the cluster after all faults have ended get this multiple of the usual timeout.
 FINAL_TIMEOUT_FACTOR = 4
@@ -65,7 +66,8 @@ class LoopState:
 
     # The following fields are optional. The code that creates the loop may set them before the run starts.
 
-    # The loop calls `before_load` just before it starts the run's clock, to do set-up work or to wait for another run.
+    # `before_load` is called just before the run's clock starts, for example to prepare the faults. When two builds are
+    # compared side by side, it also waits until the other build's run is ready.
     before_load: Callable[[], object] = lambda: None
     has_found_violation: Callable[[], bool] = lambda: False  # The load stops early once this callback returns True.
     introspection: Introspection | None = None
@@ -74,7 +76,7 @@ class LoopState:
     start_ns: int = 0  # `start_ns` is the time on the cluster's clock at which the run started.
     # These are the ids of the faults that have started and are not over yet.
     unrecovered_faults: set[str] = field(default_factory=set)
-    # These faults are due to kill the leader, but are waiting because there is no leader. The keys are fault ids.
+    # Faults that kill the leader wait here while the cluster has no leader. The keys are fault ids.
     kills_awaiting_leader: dict[str, Fault] = field(default_factory=dict)
     # These nodes served reads before the first fault. If every node did, then followers can serve reads in this store.
     baseline_read_nodes: set[str] = field(default_factory=set)
@@ -117,7 +119,7 @@ class LoopState:
         return self.cluster.now() + self.recovery_timeout_ns
 
     def can_wait_until(self, deadline_ns: int) -> bool:
-        """Returns whether to keep waiting: the deadline, on the cluster's clock, is ahead, and no node has failed."""
+        """Returns True if the cluster's clock has not reached the deadline yet, and no node has failed."""
         return self.cluster.now() < deadline_ns and not self.log.has_node_failure
 
     def should_stop_load(self) -> bool:

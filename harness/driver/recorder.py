@@ -103,7 +103,7 @@ class FolderRecording:
 class MemoryRecording:
     """Records a run in memory instead of in files.
 
-    To save time, it requests no extra node events. It gets only those that the loop needs anyway, such as elections.
+    To save time, it records only the node events that the harness needs in any case, such as elections.
     """
 
     event_kinds: frozenset[str] = frozenset()

@@ -56,8 +56,8 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     recurrence: tuple[int, int] = msgspec.field(default=(0, 0), name="recurs")
     # `summary` explains the failure to a human reader, line by line.
     summary: tuple[str, ...] = msgspec.field(default=(), name="story")
-    # `periods` lets a replay use the same timing as a run that lasted longer than planned. It holds three times: (start
-    # of the faults, actual end of the faults, planned end of the faults).
+    # If a run lasted longer than planned, its replay must do so too. For that, `periods` stores three times from the
+    # run: (start of the faults, actual end of the faults, planned end of the faults).
     periods: tuple[int, int, int] = (0, 0, 0)
 
 
@@ -103,8 +103,8 @@ def _generate_chaos_with_environment(plan: Plan) -> Scenario:
     allowed_faults = [fault for fault in chaos.faults if fault.family not in excluded_types]
     conditions = chaos.conditions
     if MEMBERS.name in excluded_types:
-        # Membership changes are turned off, so a node that starts outside the cluster could never join it. `founders=0`
-        # makes all nodes members from the start.
+        # Membership changes are turned off, so all nodes must be members from the start. `founders` is the number of
+        # initial members, and 0 is a special value for "all nodes".
         conditions = msgspec.structs.replace(conditions, founders=0)
     faults = remove_dangling_references(allowed_faults, plan.faults_end_ns)
     return Scenario(plan, conditions, faults, strategy=chaos.strategy)

@@ -38,7 +38,8 @@ def invoke_operation(loop: LoopState, invocation: Invocation, preferred_node: st
     if loop.is_final_phase and _is_known_to_be_healed(loop, preferred_node):
         details["final"] = True
     if op.f in WORKLOADS[op.workload].reads:
-        # Mark reads in the history, because reports are built without loading the workload's code.
+        # Only the workload's code knows which operations are reads. Reports do not load that code, so record the fact
+        # in the history.
         details["readonly"] = True
     # The start time is recorded before the request is sent. If it were recorded afterwards, the operation might take
     # effect before its recorded start, and the checker could report a violation in a correct store.
@@ -101,7 +102,7 @@ def handle_completion(loop: LoopState, completion: Completion) -> None:
 
 
 def _completion_details(completion: Completion, error: list[Any] | None) -> dict[str, Any]:
-    """Returns the fields that a completion event has in the history, beyond those of the operation itself."""
+    """Returns details for an operation's result in the history: the node, waiting time, error and attempts."""
     attempts = completion.attempts
     details: dict[str, Any] = {"node": ""}
     if attempts:

@@ -41,10 +41,11 @@ class Worker:
         return self.open_op
 
     def end_operation(self, completed: Op, *, session_lost: bool = False) -> None:
-        """Marks the worker as idle, and gives it a new Jepsen process id if its old process cannot continue.
+        """Marks the worker as idle. In two cases, the worker also gets a new Jepsen process id.
 
-        That is the case after an `info` result, because the operation may still be running. It is also the case after a
-        lost session, because guarantees such as read-your-writes do not carry over to the next session.
+        - The result is `info`, so the operation may still be running.
+        - The client has lost its session with the store. Guarantees such as read-your-writes hold only within a
+          session.
         """
         self.open_op = None
         if completed.type == "info" or session_lost:

@@ -52,8 +52,9 @@ def adapt_scripted_faults_for_replay(scenario: Scenario, reached_fault_ids: Coll
     Faults that never started in the original run are dropped. A faster replay might get far enough to start them, and
     would then test something that the original run did not.
 
-    The recorded client operations are dropped too, and the clients generate new ones. The recording has gaps wherever
-    the original cluster was unavailable, and the replay's outages will come at other times.
+    The clients generate new operations instead of replaying the recorded ones. The recording has gaps wherever the
+    original cluster was down. Outages come at other times in a replay, so those gaps would leave a working cluster
+    idle.
     """
     plan = scenario.plan
     baseline_end_ns = scenario.periods[0] or plan.baseline_ns
@@ -86,9 +87,10 @@ def extra_run_time_for_slow_faults_ns(faults: Sequence[Fault]) -> int:
 
 
 def close_gaps_between_faults(faults: Sequence[Fault], max_gap_ns: int) -> list[Fault]:
-    """Moves faults earlier, so that the pause before and after each multi-step fault is at most `max_gap_ns`.
+    """Moves faults earlier to cut idle time next to faults with several steps, such as `crash`.
 
-    The faults must have fixed times, and be sorted by their start.
+    At most `max_gap_ns` of idle time remains before and after such a fault. All faults must have fixed times, and be
+    sorted by their start.
     """
     moved_faults: list[Fault] = []
     shift_ns = 0
@@ -110,16 +112,16 @@ def disable_torn_writes(fault: Fault) -> Fault:
 
 
 def generate_simpler_crash_faults(fault: Fault) -> Iterator[Fault]:
-    """Yields simpler variants of a `crash` fault, which may crash a node several times.
+    """Yields simpler copies of a `crash` fault, which may crash a node several times in a row.
 
-    The first variants keep only one of the crashes each, starting with the last crash. The remaining variants each turn
-    off one option, such as a second restart.
+    The first copies each keep a single crash, starting with the last crash. The remaining copies each drop one optional
+    step, such as making the crashed node the leader.
     """
     if fault.family != CRASH.name:
         return
     first_crash_only = _override_active_parameters(fault, SINGLE_CRASH_PARAMETERS)
-    # Keep only the parameters that do not describe a specific crash. Each variant below adds the parameters of one
-    # later crash, and must not inherit those of the first crash.
+    # The fault's first crash is described by top-level parameters such as `point`. Remove those, so that they do not
+    # leak into a copy of the fault that keeps only the second or third crash.
     shared_parameters = {
         name: value for name, value in first_crash_only.parameters.items() if name not in Crash.__struct_fields__
     }
@@ -137,7 +139,7 @@ def generate_simpler_crash_faults(fault: Fault) -> Iterator[Fault]:
 
 
 def split_maintenance_fault_by_action(fault: Fault, actions: Sequence[str]) -> Iterator[Fault]:
-    """Yields simpler variants of a `maintenance` fault, each limited to one of the maintenance `actions`."""
+    """Splits a `maintenance` fault into simpler faults that each run just one action, such as a compaction."""
     if fault.family == MAINTENANCE.name and "action" not in fault.parameters:
         for action in actions:
             yield replace(fault, parameters={**fault.parameters, "action": action})

@@ -7,9 +7,9 @@ To choose the events, it runs simulations that imitate the real cluster, with sl
 that reproduce the failure most often. Like real runs, these simulations are checked only by their history and the
 nodes' event logs.
 
-A scenario that was already shrunk may end as soon as the simulator sees a violation inside a node, before any client
-could notice. To avoid that, export the scenario, shrink the result, and export it again. The final scenario then relies
-on nothing that only the simulator can do or see.
+The simulator can see a violation inside a node before any client notices. A shrunk scenario may stop at that point,
+which is too early for a real cluster. To avoid that, export first, then shrink, and then export again. Shrinking an
+exported scenario uses only what a real cluster can do and see.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class ExportResult(msgspec.Struct, frozen=True):
         fault_timings: Messages that say when the exported faults start and end.
         changed: Messages about faults that the real cluster runs differently.
         left_out: Messages about faults that the real cluster cannot run.
-        is_reproduced: True if at least one simulation of the exported scenario reproduced the failure.
+        is_reproduced: True if the scenario fails with its stored random seed. False if no such seed was found.
     """
 
     scenario: Scenario
@@ -120,7 +120,8 @@ def _choose_best_triggers(
 ) -> tuple[Scenario, FailureRate]:
     """Picks the start and end of each fault so that the failure is reproduced as often as possible.
 
-    The search is greedy: it changes one fault at a time, and keeps the change if more simulations fail.
+    The search is greedy: it changes one fault at a time, and keeps the change if more simulations fail. In a tie, the
+    first guess stays.
     """
     best = replace_scenario_fields(scenario, faults=tuple(variants[0] for variants in variants_per_fault))
     best_rate = measure_failure_rate(best, failure)

@@ -56,7 +56,10 @@ class SummaryEvent(msgspec.Struct, frozen=True):
 
 
 class TracedSimulation(msgspec.Struct):
-    """Holds a simulated run and its nodes' protocol events. They are sorted by `t`, the time since the run's start."""
+    """Holds a simulated run and its nodes' protocol events.
+
+    The events are sorted by their field `t`, the time since the start of the run.
+    """
 
     run: SimulatedRun
     events: list[dict[str, Any]]
@@ -136,7 +139,8 @@ def _format_heaviest_events(events: Sequence[SummaryEvent], max_lines: int) -> l
         lines = _format_event_lines([event for event in events if event.weight >= min_weight])
         if len(lines) <= max_lines:
             return lines
-    # Even the most important events need too many lines, so the lines in the middle are replaced by their count.
+    # The summary is still too long, even with only the most important events. So replace its middle lines with a note
+    # such as "(5 similar)".
     head_count = max_lines // 2
     omitted_count = len(lines) - max_lines + 1
     return [*lines[:head_count], f"({omitted_count} similar)", *lines[head_count + omitted_count :]]

@@ -1,14 +1,11 @@
 """Replaces a fault's fixed times with triggers, such as "3 ms after the 2nd leader is elected".
 
-A trigger lets the fault hit the same protocol state on a faster or slower cluster. It waits for the last suitable event
-in the 50 ms before the fault's original time. Two kinds of event are suitable:
+With a trigger, the fault hits the same protocol state on a faster or slower cluster. The trigger refers to an event
+from the last 50 ms before the fault. That event is one of these:
 
-- A rare event, such as an election, on a node that the fault targets.
-- A client operation, as in "the 7th operation is invoked".
-
-Appends and commits are not suitable, because their number depends on batching and on when clients open their sessions.
-In measurements on local clusters, "the 10th commit" never occurred, but "the 2nd leader" did in every run. So a fault
-that waits for an append or a commit gets a new trigger too.
+- A rare event on a node, such as an election.
+- A client operation, as in "the 7th operation is invoked". Operations are part of the scenario, so they are the same on
+  every cluster.
 """
 
 from __future__ import annotations
@@ -27,6 +24,9 @@ from splitbrain.harness.util.units import MILLISECOND
 
 MAX_TRIGGER_DELAY_NS = 50 * MILLISECOND
 PORTABLE_NODE_EVENTS = frozenset({"leader-elected", "vote-granted", "started", "resigned", "cut"})
+# A fault that waits for one of these events gets a new trigger. The number of these events differs between clusters,
+# because it depends on batching and on when clients open their sessions. On local clusters, "the 10th commit" never
+# occurred in measurements, but "the 2nd leader" did in every run.
 BATCH_DEPENDENT_EVENTS = frozenset({"appended", "committed", "durable"})
 
 
@@ -39,7 +39,7 @@ class _ObservedFault(NamedTuple):
 
 
 class _NodeEventTriggers(NamedTuple):
-    """Holds two ways to make a fault wait for the same event.
+    """Holds two triggers for the same event: one that names the node, and one that accepts any node.
 
     For example, one election can be both "the 1st election that n2 wins" and "the 3rd election that any node wins".
     """
@@ -49,11 +49,11 @@ class _NodeEventTriggers(NamedTuple):
 
 
 def generate_trigger_variants(fault: Fault, simulation: TracedSimulation) -> Iterator[Fault]:
-    """Yields copies of the fault that start and end on different events, such as an election.
+    """Yields copies of the fault with different timing, such as "start 3 ms after the 2nd election".
 
-    The copy that is most likely to reproduce the failure comes first. Copies that start at a fixed time come last.
+    The most promising copy comes first, and copies that start at a fixed time come last.
 
-    If the fault already waits for an event that also works on real nodes, every copy keeps that event. A fault that
+    If the fault is already tied to an event that occurs alike on real nodes, all copies keep that event. A fault that
     never started in the simulation is yielded unchanged.
     """
     observed = _observe_fault(fault, simulation)
@@ -88,8 +88,8 @@ def _generate_starts_with_targets(
     targets = _replace_actor_target(fault, observed, simulation)
     if triggers := _find_node_event_triggers(observed.start_ns, observed.nodes, simulation):
         if targets and set(targets) <= {triggers.on_that_node.node, "leader"}:
-            # The fault hit the node on which the event happened. In another run, the event may happen on a different
-            # node. So use the target "actor", which always means the node that had the event.
+            # The fault hit the node whose event started it, for example the winner of an election. In another run, a
+            # different node may win. The special target "actor" makes the fault follow that node.
             yield triggers.on_any_node, ("actor",)
         yield triggers.on_that_node, targets
     for trigger in _generate_operation_triggers(observed.start_ns, simulation):
@@ -108,10 +108,12 @@ def _generate_end_triggers(fault: Fault, observed: _ObservedFault, simulation: T
 
 
 def _replace_actor_target(fault: Fault, observed: _ObservedFault, simulation: TracedSimulation) -> tuple[str, ...]:
-    """Returns targets that make the fault hit the same nodes even if it gets another trigger.
+    """Returns the fault's targets, with the special target "actor" replaced by a fixed one.
 
-    The target "actor" stands for the node whose event fired the trigger, so it would change with the trigger. It is
-    replaced with "leader" if the fault hit the leader, and otherwise with the names of the nodes that it hit.
+    "actor" means the node whose event started the fault. The caller is about to tie the fault to another event, which
+    could change that node.
+
+    The replacement is "leader" if the fault hit the leader, and otherwise the names of the affected nodes.
     """
     if "actor" not in fault.targets:
         return fault.targets
@@ -135,6 +137,7 @@ def _find_node_event_triggers(
     # Leave out the first election. It happens before the run starts, so it is not counted when a fault waits for "the
     # n-th election".
     events = [event for event in simulation.events if 0 < event["t"] <= time_ns]
+    # Use only events on the nodes that the fault hits, because those events are in the fault's causal past.
     usable_indexes = [
         index
         for index, event in enumerate(events)
@@ -156,7 +159,8 @@ def _find_node_event_triggers(
 def _generate_operation_triggers(time_ns: int, simulation: TracedSimulation) -> Iterator[Trigger]:
     """Expresses `time_ns` as a delay after a client operation, such as "2 ms after the 7th invocation".
 
-    Yields one trigger for the latest invocation, and one for the latest success. Each must be shortly before `time_ns`.
+    Two events are tried: the last invocation before `time_ns`, and the last successful response before it. An event is
+    skipped if the delay would exceed `MAX_TRIGGER_DELAY_NS`.
     """
     for history_type, trigger_kind in TRIGGER_KIND_BY_HISTORY_TYPE.items():
         times_ns = [event["t"] for event in simulation.run.history if event["type"] == history_type]

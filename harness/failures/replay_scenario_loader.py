@@ -82,7 +82,10 @@ def decode_json_file(path: Path, expected_type: type[Decoded]) -> Decoded:
 
 
 def _read_reached_faults(run_folder: Path) -> set[str]:
-    """Returns the ids of the faults that the run started to inject, except those later marked as "not reached"."""
+    """Returns the ids of the faults that the run has injected.
+
+    A fault is left out if it gave up before doing anything, which is logged as "not reached".
+    """
     steps = read_json_lines(run_folder / "faults.jsonl")
     requested_ids = {step["fault"] for step in steps if step["phase"] == FaultPhase.REQUESTED}
     return requested_ids - {step["fault"] for step in steps if step["phase"] == FaultPhase.NOT_REACHED}
@@ -99,8 +102,8 @@ def _rebuild_scenario_from_run(run_folder: Path, metadata: dict[str, Any]) -> Sc
     faults = decode_json_file(run_folder / "schedule.json", tuple[Fault, ...])
     scenario = Scenario(plan, Conditions(), faults, planned_ops_from_events(history), failure=failure)
     validate_scenario(scenario, str(run_folder))
-    # The run's files do not store the nodes' Raft settings. But those are derived from the plan deterministically, so
-    # generating them again gives the same values.
+    # The run's files do not store the nodes' Raft settings. Generate them again from the run's options and seed
+    # (`plan`), which always gives the same values.
     return replace_scenario_fields(scenario, conditions=generate_scenario(plan).conditions)
 
 

@@ -13,14 +13,15 @@ class AcceptanceRule:
     The scenario is simulated with several random seeds, called salts. The caller asks `next_salts` which seeds to
     simulate, and passes the results to `record_results`. It repeats this until `next_salts` returns nothing.
 
-    The scenario must reach every rate in `required_rates`. For example, "7 of 12" and "20 of 36" require 7 failures
-    among the first 12 seeds, and 20 among the first 36.
-
-    `salt_order` is the order in which to try the seeds. It must keep the first 12 seeds ahead of the rest.
+    The scenario must reach every rate in `required_rates`. For example, "7 of 12" requires 7 failures with the first 12
+    seeds.
     """
 
     def __init__(self, required_rates: Sequence[FailureRate], salt_order: Sequence[int] = ()) -> None:
         self._required_rates = required_rates
+        # `salt_order` lists the seeds in the order in which to try them. Trying likely failures first saves
+        # simulations. For a rate such as "7 of 12", the first 12 seeds may be reordered only among themselves, so that
+        # the order cannot change the decision.
         self._salt_order = salt_order or range(1, max((rate.tried for rate in required_rates), default=0) + 1)
         self._failure_count = 0
         self.run_count = 0
@@ -51,9 +52,9 @@ class AcceptanceRule:
 
     @property
     def is_accepted(self) -> bool:
-        """Returns whether the scenario has failed often enough. Call this only after `next_salts` returns nothing.
+        """Returns whether the scenario has failed often enough. Call this only after all simulations are done.
 
-        Comparing with the highest required number of failures is enough. A scenario that misses a lower requirement is
-        not simulated any further, so it can never reach the highest one.
+        Suppose that 7 of the first 12 runs must fail, and 20 of the first 36. Checking for 20 failures is then enough,
+        because simulating stops early if fewer than 7 of the first 12 can fail.
         """
         return self._failure_count >= max((rate.failed for rate in self._required_rates), default=0)

@@ -92,10 +92,10 @@ def prune_unused_scenario_data(scenario: Scenario) -> Scenario:
 
 
 def _renumber_workers(scenario: Scenario, node_index_by_worker: dict[int, int]) -> Scenario:
-    """Renumbers the clients (workers) with the lowest numbers that connect them to the nodes given for them.
+    """Gives the clients (workers) the lowest possible numbers, while connecting each to its given node.
 
-    In a cluster of N nodes, client W connects to node W mod N. For example, with 3 nodes, two clients of node 1 get the
-    numbers 1 and 4.
+    A client's number decides its node: in a cluster of N nodes, client W connects to node W mod N. For example, with 3
+    nodes, two clients of node 1 get the numbers 1 and 4.
     """
     new_numbers: dict[int, int] = {}
     for worker, node_index in node_index_by_worker.items():
@@ -264,7 +264,8 @@ def _replace_in_conditions_section(section: str, changes: dict[str, Any], scenar
 def propose_edits_to_simplify_faults(scenario: Scenario) -> list[ScenarioEdit]:
     """Returns edits that each simplify one aspect of one fault, such as its targets or an optional parameter."""
     fault_edits: list[FaultEdit] = [
-        # A fault may wait for an event for only a limited time. `within=0` removes that time limit.
+        # Some faults give up if the event that starts them comes too late. `within=0` removes that deadline, which
+        # makes the fault simpler.
         partial(_replace_in_start_trigger, within=0),
         _sort_node_order,
         _replace_power_cut_with_kill,
@@ -309,7 +310,7 @@ def _apply_edit_to_fault(fault_id: str, fault_edit: FaultEdit, scenario: Scenari
 
 def _remove_parameter(name: str, fault: Fault) -> Fault:
     if name == "room" and fault.kind == "full":
-        # A full-disk fault cannot work without `room`, the number of bytes that still fit on the disk.
+        # Keep `room`, the number of bytes that still fit on the disk, because a full-disk fault requires it.
         return fault
     return replace(fault, parameters={key: value for key, value in fault.parameters.items() if key != name})
 
@@ -407,8 +408,8 @@ def _round_fault_time(field: str, step_ns: int, fault: Fault) -> Fault:
     time = getattr(fault, field)
     if isinstance(time, Trigger):
         delay_ns = _round_to_multiple(time.after, step_ns)
-        # Never round the delay down to zero. A fault may end a short delay after the same event that starts it, and
-        # would then have no duration.
+        # Never round the delay down to zero. For example, a fault that lasts from an election until 3 ms after that
+        # election would then have no duration.
         if not delay_ns:
             return fault
         rounded = replace(fault, **{field: replace(time, after=delay_ns)})

@@ -70,7 +70,7 @@ MAX_TOP_SUSPECTS = 3
 MAX_EARLY_SUSPECTS = 2
 FAULT_REPETITIONS = 3
 LONG_RUN_SECONDS = 30.0
-# The shrinker tries to end a run early only if that cuts the run to less than this fraction of its length.
+# A shortened run is worth trying only if it lasts less than this fraction of the current run.
 MAX_SHORTENED_SHARE = 0.8
 # Starting and stopping the cluster and checking the history take about this long in each run.
 ESTIMATED_OVERHEAD_SECONDS = 6.0
@@ -82,8 +82,8 @@ MEASUREMENT_RUNS = 8
 MEASUREMENT_BUDGET_SHARE = 0.3
 MIN_MEASURED_FAILURE_SHARE = 0.5
 MAX_REPRODUCTION_ATTEMPTS = 8
-# A run says nothing about a smaller scenario if it ends in an infrastructure error, or stops early at an unrelated
-# violation. The run is then repeated, up to this many attempts in total.
+# A trial run is repeated if it ends in an infrastructure error, or stops early at an unrelated violation. This is the
+# maximum number of attempts.
 MAX_ATTEMPTS_PER_RUN = 3
 MAX_FAULTS_IN_SUMMARY = 6
 # This folder name is short, because a Unix socket in a node's data folder may have a path of at most 107 characters.
@@ -171,10 +171,11 @@ def obtain_failed_run(source: ReplaySource, results_folder: Path, progress: Prog
 
 
 def _is_same_violation(expected: Finding, actual: Finding) -> bool:
-    """Returns whether two findings probably come from the same bug.
+    """Returns whether two violations probably come from the same bug.
 
-    They must break the same rule. If both name a cause in their `part` field, the causes must be equal, or be related
-    in `EXPLAINED_ROLES`.
+    Both must break the same rule. For stale reads, it also matters which kind of node served the read (`part`). The
+    kinds must be equal, or the expected kind must explain the actual one. For example, if followers serve stale reads,
+    deposed leaders will too.
     """
     if error_signature := node_error_signature(expected):
         return node_error_signature(actual) == error_signature
@@ -191,7 +192,7 @@ class _FailingCandidate(NamedTuple):
 
 
 class _RealShrinker:
-    """Tries smaller scenarios on real nodes within a time budget, and keeps the smallest that still fails often."""
+    """Shrinks a failing scenario on real nodes, within a time budget. The result must still fail often."""
 
     def __init__(
         self,
@@ -216,7 +217,8 @@ class _RealShrinker:
         evidence = [span.phase_evidence(FaultPhase.INSTALLED) for span in run.faults]
         self._maintenance_actions = list(dict.fromkeys(name for item in evidence for name in item.get("actions", ())))
         self._accepted: list[_FailingCandidate] = []
-        # This is the smaller scenario that has failed most often so far. It is the result if none fails often enough.
+        # This is the smaller scenario with the highest estimated failure rate. It is the result if none fails often
+        # enough.
         self._fallback = _FailingCandidate(scenario, failed_run)
         self._fallback_rate = 0.0
         self._tried_digests: set[bytes] = set()
@@ -241,7 +243,7 @@ class _RealShrinker:
                 pass
 
     def describe_cost(self, *, only_measure: bool) -> str:
-        """Returns a message that estimates the duration and the number of the runs."""
+        """Returns a message that tells the user how long one trial run takes, and how many fit into the time budget."""
         first_scenario = self.best if only_measure else next(self._initial_candidates())
         run_seconds = first_scenario.plan.seconds + ESTIMATED_OVERHEAD_SECONDS
         max_runs = int(self._budget_seconds / run_seconds)
@@ -260,10 +262,10 @@ class _RealShrinker:
     # --- Generating candidates ---
 
     def _initial_candidates(self) -> Iterator[Scenario]:
-        """Yields the first scenarios to try, from smallest to largest.
+        """Yields reduced scenarios that may still reproduce the failure, from smallest to largest.
 
-        The first ones contain a single suspect fault. Later ones contain several suspect faults, and then all of them.
-        Long runs come last.
+        The first scenarios contain one fault from close to the violation. Later ones contain more faults, or run for
+        longer.
         """
         plan, suspects, violation_ns = self.best.plan, self._suspects, self._violation_end_ns
         small_load: dict[str, Any] = {"concurrency": min(plan.concurrency, max(SMALL_CLIENT_COUNT, plan.nodes))}
@@ -271,8 +273,8 @@ class _RealShrinker:
             small_load["workloads"] = (self._violation.subject,)
         yield build_short_scenario(self.best, suspects[:1], violation_ns, **small_load)
 
-        # An update can be lost during one fault, while the read that notices the loss comes during a later fault. So
-        # also try the faults near the start of the violation.
+        # An update can be lost during one fault, but a read may notice the loss only during a later fault. So also test
+        # whether a fault from around the time of the update causes the failure alone.
         early_suspects = sorted(suspects, key=lambda fault: distance_to_fault_ns(fault, self._violation_start_ns))
         for fault in early_suspects[:MAX_EARLY_SUSPECTS]:
             yield build_short_scenario(self.best, [fault], violation_ns, **small_load)
@@ -283,8 +285,8 @@ class _RealShrinker:
         if suspects:
             yield self._candidate_with_repeated_fault(suspects[0], small_load)
 
-        # An early fault may have caused damage that showed only at the end of the run. So also try the multi-step
-        # faults that are further from the violation, each one alone.
+        # An early `crash` or compound fault may have caused damage that showed only at the end of the run. So try each
+        # such fault alone, even if it was far from the violation.
         for fault in filter(is_scripted_fault, suspects[MAX_TOP_SUSPECTS:]):
             yield build_short_scenario(self.best, [fault], violation_ns, **small_load)
         yield build_short_scenario(self.best, suspects, violation_ns)
@@ -298,7 +300,8 @@ class _RealShrinker:
     def _candidates_with_one_exclusive_fault(self, small_load: dict[str, Any]) -> Iterator[Scenario]:
         """Yields scenarios that each contain a single multi-step fault from around the time of the violation.
 
-        A multi-step fault prepares the cluster by itself, so it often causes the failure without any other fault.
+        Such a fault creates the situation that it needs, for example by making a node lag before crashing it. So it
+        often causes the failure without any other fault.
         """
         violation_ns = self._violation_end_ns
         scripted_faults = [fault for fault in self._suspects[:MAX_TOP_SUSPECTS] if is_scripted_fault(fault)]
@@ -306,8 +309,8 @@ class _RealShrinker:
             yield build_short_scenario(self.best, [fault], violation_ns, **small_load)
             yield build_short_scenario(self.best, [disable_torn_writes(fault)], violation_ns, **small_load)
         if scripted_faults:
-            # The scenarios above start the fault early in the run. But it may need files that appear only later, such
-            # as a snapshot. So also try it at the same time as in the failed run.
+            # Also try the fault at its original time, instead of early in the run. The bug may involve files that the
+            # store creates only later, such as a snapshot.
             original_start_ns = scheduled_start_time_ns(scripted_faults[0])
             if original_start_ns > 2 * LOAD_BEFORE_FAULTS_NS:
                 yield build_short_scenario(
@@ -315,10 +318,12 @@ class _RealShrinker:
                 )
 
     def _candidates_with_file_damage(self) -> Iterator[Scenario]:
-        """Yields scenarios with one fault that damaged a file: first alone, then together with one other fault.
+        """Yields scenarios that each keep one file corruption from the failed run.
 
-        A second fault is tried because the damage may show only much later. The faults are not moved earlier and the
-        load is not reduced, so that the file grows as large as in the failed run.
+        The corruption is tried alone first. It may show only much later, so it is then tried together with the other
+        fault that was nearest to the violation.
+
+        The fault times and the load stay as in the failed run, so that the file grows to the same size.
         """
         damage_faults = [fault for fault in self._suspects if fault.family == BIT_ROT.name]
         other_faults = [fault for fault in self._suspects if fault.family != BIT_ROT.name]
@@ -473,8 +478,8 @@ class _RealShrinker:
                 self._stops_at_violation = False
             elif result.outcome != Outcome.INFRASTRUCTURE:
                 return False
-        # No attempt gave a result, so count the scenario as not failing. The store may be unable to run it at all, for
-        # example with so few nodes.
+        # No attempt gave a result, so count the scenario as not failing. The reduced scenario may be impossible for
+        # this store, for example because it has too few nodes.
         return False
 
     def _run_within_budget(self, scenario: Scenario, status: str, budget_share: float) -> RunResult:

@@ -5,8 +5,11 @@ debugging (Zeller and Hildebrandt, 2002) would give a result that fails with onl
 called a candidate, is simulated with many seeds. A candidate is kept only if it fails at least as often as the original
 scenario. It need not fail with the original seed, because that would rule out most candidates.
 
-Shrinking ends when nothing more can be removed. If the time runs out or the user interrupts, the result is the smallest
-scenario so far.
+The delays of single messages are not recorded. Removing something may shift the timing under one seed, but the other
+seeds make up for that.
+
+Shrinking ends when no single removal is accepted any more, so the result is 1-minimal. If the time runs out or the user
+interrupts, the result is the smallest scenario so far.
 
 Candidates are simulated on all cores, but accepted in a fixed order. So a complete shrink always gives the same result
 for the same scenario.
@@ -52,7 +55,7 @@ HELD_OUT_SALTS = range(1001, 1051)
 # seeds.
 FRAGILE_BELOW_SHARE = 0.25
 
-# To keep all worker processes busy, the shrinker simulates upcoming scenarios ahead of time: this many per worker.
+# Each worker process gets this many scenarios queued in advance, so that it is never idle.
 CANDIDATES_AHEAD_PER_WORKER = 4
 # Each task that is sent to a worker process simulates this many timing seeds. One simulation takes only tens of
 # milliseconds, which is too little to be worth a task of its own.
@@ -146,10 +149,10 @@ def prepare_shrink_candidate(scenario: Scenario) -> Scenario | None:
 def shrink_simulated_run(
     scenario: Scenario, budget_seconds: float, progress: ProgressReporter, processes: int = 0
 ) -> ShrinkResult:
-    """Returns the smallest scenario that is found within the budget. By default, it uses one process per core.
+    """Shrinks a failing scenario as far as the time budget allows. Uses one process per core by default.
 
     Raises:
-        UsageError: The scenario does not fail as recorded, or Raft does not have to survive its faults.
+        UsageError: The scenario does not fail as recorded, or has faults that would break even a correct Raft.
         ClusterError: The scenario's build cannot be simulated.
     """
     if reason := explain_unsurvivable_faults(scenario):
@@ -216,9 +219,9 @@ class _SimulationPool:
                 return future.result()
 
     def measure_failure_rate(self, scenario: Scenario, failure: Failure, salts: Sequence[int]) -> FailureRate:
-        """Simulates the scenario once per random seed in `salts`, and counts the runs that reproduce the failure.
+        """Counts how many simulations of the scenario reproduce the failure.
 
-        This measurement runs even if the time for shrinking is used up.
+        `salts` holds one random seed for each simulation. The time limit for shrinking does not apply here.
         """
         futures = [self.submit(reproduces_failure, scenario, failure, salt) for salt in salts]
         return FailureRate(sum(future.result() for future in futures), len(futures))
@@ -260,9 +263,8 @@ class _SimulatedShrinker:
         status = "measuring how often it fails with other delays and disks"
         results = self._simulate_salts(self.best, ACCEPTANCE_SALTS, status)
         self.required_rates = tuple(FailureRate(sum(results[:count]), count) for count in SALT_COUNTS)
-        # Try first the seeds with which the original scenario failed. They probably fail again, so fewer simulations
-        # are needed. Seeds 1 to 12 must stay ahead of the rest, because the first failure rate is compared on exactly
-        # those seeds.
+        # To save simulations, start with the seeds that made the original scenario fail. Sort within two groups, seeds
+        # 1 to 12 and the rest, because a smaller scenario must first pass a test on exactly seeds 1 to 12.
         self._salt_order = sorted(ACCEPTANCE_SALTS, key=lambda salt: (salt > SALT_COUNTS[0], not results[salt - 1]))
         self._accept_first_candidate([prune_unused_scenario_data(self.best)])
         self._run_removal_passes()
@@ -355,9 +357,9 @@ class _SimulatedShrinker:
             pass
 
     def _accept_most_reliable_candidate(self, candidates: Iterable[Scenario]) -> None:
-        """Makes the scenario that fails most often the new `best`, provided that it fails often enough.
+        """Among the given scenarios, picks the one that fails most often, and continues shrinking from there.
 
-        If several of the given scenarios fail equally often, the first one is chosen.
+        Scenarios that fail too rarely are never picked. In a tie, the first scenario wins.
         """
         scenarios = [scenario for scenario in map(prepare_shrink_candidate, candidates) if scenario is not None]
         self.candidate_count += len(scenarios)
@@ -372,7 +374,10 @@ class _SimulatedShrinker:
         self.best = winner
 
     def _accept_first_candidate(self, candidates: Iterable[Scenario]) -> int | None:
-        """Makes the first scenario that fails often enough the new `best`. Returns its index, or None if none does."""
+        """Finds the first scenario that fails often enough, and stores it as the best result so far.
+
+        Returns the index of that scenario, or None if there is none.
+        """
         upcoming = self._submit_candidates_lazily(candidates)
         window: deque[_PendingCandidate] = deque()
         window_size = CANDIDATES_AHEAD_PER_WORKER * self._pool.process_count
@@ -436,7 +441,10 @@ class _SimulatedShrinker:
         return scenario.salt if fails_with_own_salt else rule.first_failing_salt
 
     def _simulate_salts(self, scenario: Scenario, salts: Sequence[int], status: str) -> list[bool]:
-        """Returns for each timing seed whether the scenario reproduces the failure. Uses all worker processes."""
+        """Simulates the scenario once per given random seed, using all worker processes.
+
+        Returns for each simulation whether it reproduced the failure.
+        """
         batches = [salts[start : start + SALTS_PER_TASK] for start in range(0, len(salts), SALTS_PER_TASK)]
         futures = [
             self._pool.submit(check_reproduction_per_timing_seed, scenario, self._failure, batch) for batch in batches

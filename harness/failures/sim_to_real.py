@@ -68,7 +68,10 @@ def translate_faults(faults: Sequence[Fault], node_count: int) -> TranslatedSche
 
 
 def _translate_fault(fault: Fault, node_count: int) -> tuple[Fault | None, str | None]:
-    """Returns the real counterpart of a fault, if there is one, and the reason for a change or an omission."""
+    """Converts a simulated fault for real nodes, and returns (new fault, explanation).
+
+    The fault is None if real nodes cannot run it. The explanation says why the fault was changed or left out.
+    """
     fault_type = FAULT_TYPES[fault.family]
     if node_count < 2 and fault_type.single_node_unsupported_reason:
         return None, fault_type.single_node_unsupported_reason
@@ -105,9 +108,9 @@ def _format_reasons_with_ids(ids_by_reason: dict[str, list[str]]) -> tuple[str, 
 
 
 def is_failure_reproduced(expected: Failure | None, actual_failures: Sequence[Failure]) -> bool:
-    """Returns whether a run shows the expected failure, or a symptom of the same bug on a real cluster.
+    """Returns whether a run has reproduced the expected failure. If `expected` is None, any failure counts.
 
-    If `expected` is None, any failure counts.
+    A different symptom counts too, if that is how the same bug would look on a real cluster.
     """
     if expected is None:
         return bool(actual_failures)
@@ -117,18 +120,18 @@ def is_failure_reproduced(expected: Failure | None, actual_failures: Sequence[Fa
             return True
         invariants = {expected.kind, REAL_INVARIANT_BY_SIMULATED.get(expected.kind, expected.kind)}
         return any(failure.check == Check.INVARIANT and failure.kind in invariants for failure in actual_failures)
-    # Any invalid history counts as the same failure, because chance decides which workload is affected. So does any
-    # liveness failure, because on a real cluster they all look like reads without a response.
+    # Any two invalid histories match, because chance decides which workload is affected. Any two liveness failures
+    # match as well, because on a real cluster they all look like reads without a response.
     if expected.check in {Check.HISTORY, Check.LIVENESS}:
         return expected.check in actual_checks
     return expected in actual_failures
 
 
 def node_error_signature(finding: Finding) -> str | None:
-    """Returns the text that identifies a node's error, or None if the finding is neither a logged error nor an exit.
+    """Returns the text that identifies a node's error, or None if the violation is not about a node's error.
 
-    Comparing this text shows whether a logged error and an exit come from the same bug. For example, a panic may end a
-    node in one run. In the next run it may only appear in the log, because a fault kills the node first.
+    A logged error and an exit count as the same bug if they have the same text. For example, a panic may end a node in
+    one run. In the next run it may only appear in the log, because a fault kills the node first.
     """
     if finding.outcome != Outcome.VIOLATION:
         return None

@@ -54,7 +54,8 @@ def violation_interval_ns(run: RunFiles) -> tuple[int, int]:
 def rank_suspect_faults(scenario: Scenario, run: RunFiles) -> list[Fault]:
     """Returns the faults that may have caused the violation, sorted by how close in time they were to it.
 
-    Faults that started after the violation are left out. Each returned fault has its actual times from the run.
+    Faults that started after the end of the violation are left out. Each returned fault has its actual times from the
+    run.
     """
     spans = {span.id: span for span in run.faults}
     violation_start_ns, violation_end_ns = violation_interval_ns(run)
@@ -65,18 +66,19 @@ def rank_suspect_faults(scenario: Scenario, run: RunFiles) -> list[Fault]:
             continue
         end_ns = scenario.plan.faults_end_ns if span.end_ns is None else span.end_ns
         if is_scripted_fault(fault):
-            # A multi-step fault waits for the cluster between its steps, so a broken cluster makes it last very long.
-            # Count it as ending at the violation, to keep later runs short. No step is lost by this, because a run
-            # always lets a multi-step fault finish.
+            # A multi-step fault waits for the cluster between its steps, so it drags on once the cluster is broken. Cut
+            # its duration off at the violation, so that scenarios built from it stay short. The fault still runs all of
+            # its steps, because a run always waits for it to finish.
             end_ns = min(end_ns, max(violation_end_ns, span.start_ns + 1))
         targets = fault.targets
         if any(target == "actor" or target.startswith("$") for target in targets):
-            # The targets "actor" and "$ID" refer to an earlier event or fault, which shrinking may remove. So replace
-            # them with the names of the nodes that the fault actually hit.
+            # The fault picks its nodes by referring to an earlier event ("actor") or to another fault ("$ID").
+            # Shrinking may remove that event or fault, so name the affected nodes directly.
             targets = tuple(span.nodes)
         suspects.append(replace(fault, at=span.start_ns, until=end_ns, targets=targets))
 
-    # If a fault took a backend node down between the conflicting operations, that fault is ranked first.
+    # The most likely cause is a fault that took down a backend, such as a database, between the operations that
+    # contradict each other. So such a fault is sorted first.
     outage = find_backend_outage(run, violation_start_ns, violation_end_ns)
 
     def nearest_then_latest_first(fault: Fault) -> tuple[int, int]:
@@ -102,7 +104,9 @@ def build_short_scenario(
 ) -> Scenario:
     """Returns a short copy of the scenario that contains only `faults`, with the first one at `first_fault_ns`.
 
-    The pauses between the faults stay the same, except that long pauses next to a multi-step fault are shortened.
+    The faults keep their spacing. To save time, long idle periods are cut next to faults with several steps, such as
+    `crash`.
+
     `violation_ns` is the time of the violation in the original run. The copy runs long enough to reach that violation.
     """
     original_start_ns = min(map(scheduled_start_time_ns, faults), default=LOAD_BEFORE_FAULTS_NS)
@@ -113,8 +117,8 @@ def build_short_scenario(
     faults_end_ns = moved_end_ns + extra_run_time_for_slow_faults_ns(moved_faults)
 
     load_end_ns = faults_end_ns
-    # If the violation came some time after the last fault, keep the clients running for that time in the short scenario
-    # too. This is not needed if the final reads found the violation, because every run ends with them.
+    # The violation may have come a few seconds after the last fault. So keep the clients running equally long in the
+    # new scenario. This is not needed if the final reads found the violation, because every run ends with them.
     if violation_ns < scenario.plan.end_ns:
         expected_violation_ns = violation_ns - (original_end_ns - moved_end_ns)
         latest_violation_ns = faults_end_ns + round(MAX_VIOLATION_DELAY_NS * max(1.0, scenario.plan.time_scale))
@@ -134,9 +138,10 @@ def build_short_scenario(
 
 
 def _name_fault_in_plan(fault: Fault, plan: Plan) -> str:
-    """Returns the fault's name as in `--faults`, such as `kill`, or `kill:db:one` if the store has roles.
+    """Returns the fault's name as in `--faults`: for example `kill`, or `kill:db:one` to kill one `db` node.
 
-    The name includes the role (`db`) because extra faults may be generated from it, and must hit the same role.
+    A run that has tested too little adds more faults with this name. The long form makes them hit the same group of
+    nodes.
     """
     variant = str(fault.parameters.get(VARIANT_PARAMETER, ""))
     return f"{fault.family}:{variant}" if plan.roles and ":" in variant else fault.family

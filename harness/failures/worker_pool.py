@@ -22,6 +22,7 @@ def create_worker_pool(process_count: int) -> ProcessPoolExecutor:
 
 def _initialize_worker(parent_pid: int) -> None:
     die_with_parent(parent_pid)
-    # Only the parent handles Ctrl-C. The pool uses SIGTERM to stop the remaining workers after one has died.
+    # Ignore Ctrl-C, which the parent process handles. Keep SIGTERM fatal, because the pool uses it to stop the
+    # remaining workers after one has died.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, signal.SIG_DFL)

@@ -1,9 +1,11 @@
 """Schedules faults that are limited to one node or one role (a named group of nodes), such as `kill:cache`.
 
-`aims.py` lists which of these faults are possible. This module has no side effects.
+Each such fault is an ordinary `Fault` that uses two parameters:
 
-The result is an ordinary `Fault` with two parameters. `role` names the role, so that the target `leader` means that
-role's leader. `order` lists the nodes that take part in the fault.
+- `role` is the name of the role. If the fault targets the `leader`, it hits the leader of this role.
+- `order` lists the nodes that take part in the fault.
+
+`aims.py` lists which of these faults are possible. This module has no side effects.
 """
 
 from __future__ import annotations
@@ -35,14 +37,15 @@ class AimedPolicy(SchedulePolicy, frozen=True, kw_only=True):
     """Holds the rules for scheduling faults that are limited to one role or node, such as `kill:cache:one`."""
 
     topology: Topology
-    # There is one group of faults for each targeted role or node, such as ("cache:one", "cache:all"). Each round draws
-    # one fault from every group, so all groups are hit equally often.
+    # The possible faults, grouped by the nodes that they target. For example, the group ("cache:one", "cache:all") hits
+    # one or all of the cache nodes. The schedule draws equally often from each group, whatever its size.
     variants_by_aim: tuple[tuple[str, ...], ...] = ()
 
     def draw_round(self, rng: Random, *, is_first_round: bool) -> list[str]:
-        """Picks one fault, such as `cache:one`, for each targeted role or node, and returns them in random order.
+        """Picks one fault for each targeted group of nodes, and returns the faults in random order.
 
-        With `is_first_round`, a fault that hits the leader is preferred.
+        For example, `cache:one` hits one of the cache nodes. With `is_first_round`, faults that hit a leader are
+        preferred.
         """
         variants = [
             group[0] if is_first_round and "leader" in group[0].partition(":")[2] else rng.choice(group)
@@ -75,9 +78,10 @@ def _aim_between_sides(fault: Fault, sides: Sequence[str], topology: Topology) -
 
 
 def _aim_at_nodes(fault: Fault, aim: str, topology: Topology) -> Fault:
-    """Returns a copy of the fault that hits only the role or node that `aim` names.
+    """Returns a copy of the fault that hits only the given node or group of nodes. `aim` is its name.
 
-    Targets such as `one` are replaced with node names now. `leader` and `followers` stay, since the leader may change.
+    A target such as "any one node" is replaced with a node name. Targets that depend on the leader are resolved only
+    when the fault starts, because the leader may change.
     """
     role = find_role_of_aim(aim, topology)
     nodes = _select_nodes_in_order(fault, list_nodes_of_aim(aim, topology))
@@ -94,8 +98,8 @@ def _aim_at_nodes(fault: Fault, aim: str, topology: Topology) -> Fault:
         parameters[ROLE_PARAMETER] = role.name
     affects_all_links = is_isolation or (fault.family != PARTITION.name and FAULT_TYPES[fault.family].select_edges)
     if fault.family == CRASH.name:
-        # A crash fault may kill any node in `order`, either as its target or during its setup. So list only the nodes
-        # that the fault is meant for.
+        # A crash fault may kill any node that its parameter `order` lists, for example to make another node lag. So
+        # list only the nodes that the fault is meant for.
         parameters["order"] = nodes
         if role.limits_outages:
             parameters |= MINORITY_PARAMETERS
@@ -109,10 +113,10 @@ def _select_nodes_in_order(fault: Fault, nodes: Sequence[str]) -> tuple[str, ...
 
 
 def make_aimed_policy(fault_type: str, topology: Topology, groups: Sequence[Sequence[str]] = ()) -> AimedPolicy:
-    """Returns the rules for scheduling faults of this type that are limited to a role or a node.
+    """Returns a policy that schedules and builds faults of this type for specific nodes or groups of nodes.
 
-    `groups` lists the faults to schedule, with one list for each role or node, such as `[["app:one", "app:all"]]`. The
-    result can also build faults that are not in `groups`.
+    `groups` lists the faults to schedule. For example, `[["app:one", "app:all"]]` hits either one or all of the app
+    nodes. Other faults are never scheduled, but can still be built on request.
     """
     variants = tuple(variant for group in groups for variant in group)
     leader_variants = [variant for variant in variants if "leader" in variant.rpartition(":")[2]]

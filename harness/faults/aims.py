@@ -33,11 +33,11 @@ from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.text import format_count
 
 SIDE_SEPARATOR = "/"
-# A partition between two groups of nodes has two forms. `all` cuts every link between the groups. `one` cuts only the
-# link between one node of each group.
+# A partition between two groups of nodes has two forms. `all` cuts every link between the groups. `one` picks a node
+# from each group, and cuts only their link.
 KINDS_BETWEEN_SIDES = ("all", "one")
-# These partitions cut their target nodes off from the whole cluster. Any other partition of a role (a named group of
-# nodes) cuts only links within that role.
+# These partitions cut their target nodes off from the whole cluster. Other partitions, if limited to a group of nodes,
+# cut only links inside that group.
 TARGET_BY_ISOLATION_KIND = {"isolate-leader": "leader", "isolate-one": "one", "isolate-all": "all"}
 # These fault types have several targets, but take only one of them down at a time.
 ROLLING_TYPES = frozenset({RESTART.name, VERSION.name})
@@ -82,10 +82,12 @@ def list_nodes_of_aim(aim: str, topology: Topology) -> tuple[str, ...]:
 
 
 def expand_fault_name(name: str, topology: Topology) -> list[list[str]]:
-    """Expands a name from `--faults` into specific faults, with one list for each targeted role or node.
+    """Expands a name from `--faults` into specific faults, with one list for each targeted node or group of nodes.
 
-    For example, `kill:cache` may give `[["cache:one", "cache:all"]]`. Raises `UsageError` if the name is invalid, or if
-    no such fault is possible in this cluster.
+    The results omit the fault type. For example, `kill:cache` may give `[["cache:one", "cache:all"]]`: kill one cache
+    node, or kill all of them.
+
+    Raises `UsageError` if the name is invalid, or if no such fault is possible in this cluster.
     """
     if "" in name.split(":"):
         raise UsageError(f"the fault {name!r} has an empty part; write TYPE, TYPE:KIND, TYPE:AIM or TYPE:AIM:KIND")
@@ -115,10 +117,10 @@ def expand_fault_name(name: str, topology: Topology) -> list[list[str]]:
 
 
 def spread_over_roles(fault_type: str, kinds: Sequence[str], topology: Topology) -> list[list[str]]:
-    """Returns one list for each role, with the faults among `kinds` that are possible there, such as `app:one`.
+    """Returns the possible faults for each role (group of nodes). For example, `app:one` hits one app node.
 
-    Faults such as kills skip a role that does not store its data durably, unless no role does. The user can still
-    target that role by name.
+    Faults such as kills spare the roles that would lose their data, unless that would spare every role. The user can
+    still target such a role by name.
     """
     roles = topology.roles
     if fault_type in DATA_LOSING_TYPES:
@@ -127,9 +129,10 @@ def spread_over_roles(fault_type: str, kinds: Sequence[str], topology: Topology)
 
 
 def list_partitions_between_roles(topology: Topology) -> list[str]:
-    """Returns a partition, such as `app/cache:one`, for each pair of roles.
+    """Returns a partition for each pair of roles (groups of nodes).
 
-    Returns an empty list for fewer than three roles, because isolating a node already cuts it off from the other role.
+    For example, `app/cache:one` cuts one app node off from one cache node. With only two roles the list is empty,
+    because isolating a node already tests the same thing.
     """
     if len(topology.roles) < 3:
         return []
@@ -176,10 +179,12 @@ def _expand_partition_between_sides(name: FaultName, topology: Topology) -> list
 
 
 def _list_variants_for_aim(fault_type: str, kinds: Sequence[str], aim: str, topology: Topology) -> list[str]:
-    """Returns "AIM:KIND", such as `app:one`, for each of `kinds` that is possible on the role or node `aim`.
+    """Returns the faults that are possible on one node or group of nodes. `aim` is the name of that target.
 
-    If two different kinds have the same effect, only the first is kept. For example, `one` and `all` are the same fault
-    in a role with a single node. A kind that appears twice in `kinds` also appears twice in the result.
+    For example, the aim `app` and the kind `one` give `app:one`, which hits one app node.
+
+    Synonyms are dropped: if there is just one app node, `all` adds nothing to `one`. But a kind that the caller lists
+    twice is returned twice.
     """
     kind_by_effect: dict[_Effect, str] = {}
     variants = []
@@ -225,13 +230,14 @@ def _find_obstacle(fault_type: str, kind: str, aim: str, topology: Topology) -> 
     if follows_leader and nodes != role.nodes:
         return f"{aim} is one node, which need not be the leader"
     if follows_leader and kind == SUCCESSION and role.limits_outages:
-        # This fault kills each new leader while the previous one may still be down, so too many nodes could be down.
+        # Reject this fault, because it could exceed the limit on nodes that are down. It kills each new leader even if
+        # the previous one has not restarted yet.
         return _describe_outage_limit(role)
     if _reaches_other_roles(fault_type, kind):
         other_count = len(topology.node_ids) - (len(nodes) if kind == "isolate-all" else 1)
         return None if other_count else f"{aim} has no links to other nodes"
-    # Work out how many nodes the fault can use. Partitions and compound faults use only the targeted nodes. For other
-    # faults, such as a kill of one node, the whole role counts, because its other nodes keep serving.
+    # Check that there are enough nodes for the fault. A partition or a compound fault needs enough targeted nodes. For
+    # other faults, such as a kill, the other nodes of the same group count too.
     node_count = len(nodes) if fault_type in {PARTITION.name, COMPOUND.name} else len(role.nodes)
     if not fault_fits_cluster(f"{fault_type}:{kind}", node_count):
         return f"{aim} has only {format_count(node_count, 'node')}"
@@ -265,7 +271,7 @@ def _describe_outage_limit(role: RoleLayout) -> str:
 
 def _explain_no_variant(fault_type: str, kinds: Sequence[str], aim: str, topology: Topology) -> str:
     aims = [aim] if aim else [role.name for role in topology.roles]
-    # Report why the last kind of fault is impossible. The first kind may only lack a leader, which would not explain
-    # why all the other kinds are impossible too.
+    # None of the requested faults is possible. Explain this for the last one, which is the most general. The first one
+    # targets the leader, so its reason might just be "has no leader".
     reasons = [_find_obstacle(fault_type, kinds[-1], name, topology) or f"{name} is not durable" for name in aims]
     return "; ".join(reasons)

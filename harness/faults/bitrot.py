@@ -1,12 +1,12 @@
 """Damages a node's stored data while the node is down. The node may stop, but it must not serve wrong data.
 
 Damage destroys one copy of the data. So only one node is damaged, and the cluster must be able to work without that
-node. `harness/sim/env/file_system.py` explains why.
+node (see `harness/sim/env/file_system.py`).
 
 In the simulator, one bit flips. On real nodes, the fault flips a bit, truncates a file, or reverts one block of a file
 to older content (`damage_node_files.py`).
 
-Schedules from earlier releases have bit flips without the parameter `file`. Those hit the largest file, and are undone
+A bit flip in a schedule from an earlier release does not name a file. It hits the node's largest file, and is undone
 when the fault ends.
 """
 
@@ -52,9 +52,9 @@ MAX_SEED = 2**31
 
 
 def chooses_file(fault: Fault) -> bool:
-    """Returns whether a `rot` fault can damage any file of the node.
+    """Returns whether a `rot` fault chooses among all of the node's files.
 
-    Returns False for a bit flip without the parameter `file`, which always hits the largest file.
+    Returns False for a bit flip from an older schedule. That has no parameter `file`, and always hits the largest file.
     """
     return "file" in fault.parameters or fault.kind in REAL_ONLY_KINDS
 
@@ -156,8 +156,8 @@ BIT_ROT = FaultType(
     real=RealImplementation(_run_real_bit_rot, can_target=lambda node: not node.is_down),
     simulated=SimulatedImplementation(_inject_simulated_bit_rot, _heal_simulated_bit_rot),
     schedule_policy=SchedulePolicy(
-        # In the simulator, a damaged node stays down for good, so a run must not get a second `rot` fault. A gap of a
-        # whole day between two faults ensures that.
+        # In the simulator, a damaged node stays down for good, so a run may have only one `rot` fault. The gap between
+        # two faults is therefore a whole day, which is longer than a run.
         FaultTimeRanges(
             duration_seconds=(2.0, 3.0),
             gap_seconds=(86_400, 86_400),

@@ -156,8 +156,8 @@ def get_scheduling_rules(fault_type: str, fault_names: Iterable[str]) -> Schedul
 def any_fault_needs_fsync_interception(fault_types: Collection[str]) -> bool:
     """Returns whether any of the fault types needs the nodes' fsync calls to be intercepted from their first start."""
     if COMPOUND.name in fault_types:
-        # Some compound faults need fsync to be intercepted, so turn interception on for all of them. The type does not
-        # set `needs_sync_tracking`, because the other compound faults also work without interception.
+        # Compound faults are a special case, because only some of them need fsync interception. Setting
+        # `needs_sync_tracking` would forbid all of them on machines that cannot intercept.
         return True
     implementations = [FAULT_TYPES[name].real for name in fault_types]
     return any(real and real.needs_sync_tracking for real in implementations)
@@ -169,7 +169,7 @@ def list_links_affected_by_fault(
     """Returns the sorted directed links that a fault affects, or an empty list if it is not a network fault.
 
     Some faults, such as `isolate-leader`, depend on the current or the previous leader. Pass "" if that leader is
-    unknown. A node from the fault's parameter `order` is then used instead.
+    unknown. The first suitable node of the fault's shuffled node list then takes its place.
     """
     order = [node for node in fault.parameters["order"] if node in node_ids]
     select_edges = FAULT_TYPES[fault.family].select_edges
@@ -181,8 +181,9 @@ def list_links_affected_by_fault(
 def describe_fault(fault: Fault, *, has_leader: bool = True, leader_substitute: str | None = None) -> str:
     """Describes a fault in a few words, for progress lines and the report's timeline.
 
-    A fault for the leader hits another node if the leader is down or the store has none. `leader_substitute` names that
-    node. If the store has no leader, the default is the first node in the fault's parameter `order`.
+    A fault that targets the leader hits another node if there is no running leader. Pass that node as
+    `leader_substitute`. For a leaderless store, the argument defaults to the first node of the fault's shuffled node
+    list.
     """
     if leader_substitute is None and not has_leader:
         leader_substitute = next(iter(fault.parameters.get("order", ())), None)

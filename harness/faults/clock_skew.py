@@ -99,8 +99,8 @@ class _RealClockSkew:
         self.node_by_skewed_pid: dict[int, ClusterNode] = {}
         self._lifecycle = lifecycle
         self._nodes = nodes
-        # The skew is multiplied by this sign. A `strobe` fault flips it between 1 (the clock runs fast) and -1 (the
-        # clock stands still). Other faults leave it at 1.
+        # The skew is multiplied by this sign, which only a `strobe` fault changes. That fault alternates between a skew
+        # of +100 % (double speed) and -100 % (a frozen clock).
         self._direction = 1
 
     def skew_new_processes(self) -> bool:

@@ -32,7 +32,7 @@ class FaultContext(msgspec.Struct, frozen=True):
     optional_disks: Disks | None
     no_disks_reason: str | None
     admin: ClusterOperator
-    # A fault calls this function when it discovers that a node has exited unexpectedly.
+    # The code that injects a fault calls this function if it finds that a node has exited unexpectedly.
     on_unexpected_exit: Callable[[ClusterNode], None]
     # `get_program` returns the program to start, given a node's name and a build such as `OTHER_BUILD`.
     get_program: Callable[[str, str], NodeProgram]

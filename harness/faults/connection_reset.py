@@ -33,7 +33,7 @@ from splitbrain.harness.util.errors import HostError
 def _reset_unsupported_reason(ctx: FaultContext) -> str | None:
     """Returns why connections cannot be reset here, or None if they can.
 
-    Tests that by resetting the connections of one link, which raises `HostError` if the kernel lacks support.
+    As a test, this resets the connections of one link. The test raises `HostError` if the kernel lacks support.
     """
     if reason := network_unsupported_reason(ctx):
         return reason
@@ -52,7 +52,7 @@ def _run_real_reset(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fault
         try:
             count = network.reset_connections(pairs)
         except HostError:
-            # The reset fails if one of the nodes has just exited, so it is simply tried again.
+            # Resetting fails if one of the nodes has just exited. That is temporary, so return None to try again.
             return None
         return {"connections": count} if count else None
 
@@ -63,7 +63,7 @@ def _run_real_reset(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fault
         return {"listening": serving}
 
     def probe_other_nodes_if_targets_down() -> Evidence | None:
-        """Checks that the other nodes accept connections, if all target nodes are down and cannot be checked."""
+        """Confirms the recovery when all target nodes are down, by checking that the other nodes accept connections."""
         if any(ctx.nodes[name].is_serving for name in targets.nodes):
             return None
         return probe_nodes_listening(ctx.nodes)
@@ -76,7 +76,7 @@ def _run_real_reset(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fault
 
 
 def _inject_simulated_reset(ctx: SimulatedFaultContext, active: SimulatedFault) -> None:
-    """Resets the connections of nodes and clients, and records each one that was open in `saved_state`."""
+    """Resets the connections of nodes and clients. `saved_state` records which connections were open."""
     for source, target in active.edges:
         for link in ctx.network.links_between(source, target):
             link.reset_connection()

@@ -4,12 +4,15 @@ The chosen call is the "crash point". The kind of the fault says what happens th
 
 - `kill`: the node is killed.
 - `power`: the node is killed and loses its unsynced writes.
-- `stall`: the call blocks for longer than an election timeout. So do other calls that could be crash points.
+- `stall`: the call blocks for longer than an election timeout. The node's other crash points block meanwhile too.
 - `error`: the call fails. The node may exit, and then restarts as after a power cut.
 
-The fault first chooses what the node should be doing, such as catching up, and then a call in that activity (see
-`harness/disk/crash_coverage.py`). It saves both choices, so that a replay crashes the node at the same point.
-`prepare_node_for_crash.py` gets the node into that activity, and `crash_at_syscall.py` stops it at the call.
+For example, the fault may make a node lag behind, and then kill it at a rename while it catches up. The situation and
+the call are saved, so that a replay crashes the node at the same point.
+
+- `harness/disk/crash_coverage.py` chooses the situation and the call.
+- `prepare_node_for_crash.py` sets up the situation.
+- `crash_at_syscall.py` stops the node at the call.
 
 Simulated nodes make no system calls. They die between two of their actions instead, such as two sends.
 """
@@ -52,11 +55,14 @@ from splitbrain.harness.faults.prepare_node_for_crash import CrashScript, list_n
 from splitbrain.harness.faults.track_inject_and_heal import FaultLifecycle, wait_until_nodes_serve_again
 from splitbrain.harness.faults.validate_crash_parameters import validate_crash_parameters
 
-# A crash runs only if the user allows the fault types that it involves. `crash:error` needs `disk` and `power`.
+# Each kind of crash is used only if the user allows these fault types. For example, `crash:error` fails a disk call and
+# then drops unsynced writes, so it needs `disk` and `power`.
 REQUIRED_TYPES_BY_KIND = {"kill": {"kill"}, "power": {"power"}, "stall": {"stall"}, "error": {"disk", "power"}}
-# The repetitions are weights: out of 15 crashes, 9 are kills and 4 are power cuts.
+# Crash kinds are drawn from this list. Out of 15 crashes, 9 are kills, 4 are power cuts, 1 is an I/O error and 1 is a
+# stall.
 WEIGHTED_CRASH_VARIANTS = ("kill",) * 9 + ("power",) * 4 + ("error", "stall")
-# `crash:minority` is a gentler variant: it crashes nodes only by killing them, and always keeps a majority running.
+# `crash:minority` is a gentler form of `crash`. It always keeps a majority running, and uses no power cuts or I/O
+# errors.
 MINORITY_VARIANT = "minority"
 MINORITY_PARAMETERS = {"spares_majority": True, "promote": False}
 NO_CRASH_POINT = "the node made no file system call in its data folder that was due to be tried"
@@ -90,11 +96,11 @@ def _run_real_crash(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fault
     series = CrashSeries(lifecycle, ctx, script)
     victim = script.victim
     lifecycle.resolved["nodes"] = [victim.name]
-    # Save the chosen phase, such as restarting, before any crash happens. Getting the node into that phase may already
-    # expose a bug, so a replay must repeat it.
+    # Save for replays what the node will be doing when it crashes, such as catching up. Save this now, because merely
+    # setting up that situation may expose a bug.
     lifecycle.resolved["parameters"] = {"phase": choice.phase.value}
     if "point" not in fault.parameters:
-        # Save the number of crashes as 0 for now. If this run never crashes the node, a replay then does not either.
+        # Record 0 crashes until one really happens. A replay must not crash the node if this run never did.
         lifecycle.resolved["parameters"]["crashes"] = 0
     has_side_effects = choice.phase in {*RESTART_PHASES, NodePhase.MAINTENANCE} or _uses_write_points(fault)
 
@@ -129,9 +135,10 @@ def _disarm_traps_and_start_nodes(lifecycle: FaultLifecycle, ctx: FaultContext, 
 
 
 def _report_effect_without_crash(lifecycle: FaultLifecycle, script: CrashScript) -> None:
-    """Reports that the fault took effect, although the node never made the call at which it was to crash.
+    """Reports the fault as effective, even though the planned crash never happened.
 
-    The fault has still restarted the node or run a maintenance action, which can expose a bug on its own.
+    The preparation has restarted the node or run a maintenance action such as a compaction. That alone may expose a
+    bug, so a replay must repeat it.
     """
     if script.phase not in RESTART_PHASES:
         lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=TRAP_MECHANISM)
@@ -202,7 +209,7 @@ def _prepare_victim(lifecycle: FaultLifecycle, ctx: FaultContext, script: CrashS
 def _expose_damage_on_victim(lifecycle: FaultLifecycle, script: CrashScript, series: CrashSeries) -> None:
     """Makes the crashed node use its files again, so that any damage from the crash becomes visible.
 
-    Depending on the fault, the node reruns its maintenance, restarts once more, or becomes the leader.
+    Depending on the fault, the node repeats an action such as a compaction, restarts once more, or becomes the leader.
     """
     parameters, in_maintenance = lifecycle.fault.parameters, script.phase is NodePhase.MAINTENANCE
     script.start_all_killed_nodes()
@@ -219,7 +226,7 @@ def _sample_crash_variant(variant: str, rng: Random, _number: int) -> SampledFau
     parameters = {
         "survives": sample_seed_for_surviving_writes(rng),
         "promote": rng.random() < 0.5,
-        # In the simulator, 3 means that the node dies at its third action from now, such as sending a message.
+        # Only the simulator uses `effects`. The node dies at its n-th action from now, such as sending a message.
         "effects": rng.randint(1, 4),
         "crashes": rng.randint(1, MAX_CRASHES_PER_FAULT),
         "restart_again": rng.random() < 0.5,

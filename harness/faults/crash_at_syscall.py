@@ -46,21 +46,26 @@ STALL_DURATION_SECONDS = 2.0
 # After an injected I/O error, the node may run for this long before it is killed. That gives a buggy store time to
 # ignore the error and carry on.
 ERROR_REACTION_SECONDS = 0.5
-# If the node makes none of the file system calls that were chosen for its crash, any other call will do. This is the
-# timeout for such a call.
+# The node may never make the system call at which it should crash. It is then crashed at its next file system call, if
+# one comes within this time.
 ANY_POINT_TIMEOUT_SECONDS = 1.0
-# Maintenance may continue in the background after it was requested, so its system calls are watched this much longer.
+# A compaction or similar action may continue in the background after its request has returned. So the fault keeps
+# waiting this long for the system call at which to crash the node.
 BACKGROUND_MAINTENANCE_SECONDS = 0.5
 
-# A restarted node has probably caught up once it only repeats earlier file system calls, such as log appends. It counts
-# as caught up after this many polls that saw only repeats. Polls are counted instead of calls, because a starting node
-# can repeat one call many times in a short burst.
+# A node that has caught up just repeats the same file system calls, such as log appends. So the harness polls a
+# restarted node's calls, and considers it caught up after this many polls that show only repeated calls.
+#
+# Counting calls instead of polls would end the wait too soon, because a starting node repeats calls in bursts.
 STEADY_STATE_POLL_COUNT = 15
-# A lagging node counts as caught up only after at least this long, since its leader may be slow to send a snapshot.
+# The harness waits at least this long for a lagging node to catch up. The node may look finished before that, while it
+# is really waiting for the leader's snapshot.
 MIN_STEADY_SECONDS_BY_PHASE = {NodePhase.CATCH_UP: 1.0}
-# A restarted node also counts as caught up once this much time passes without a new kind of file system call.
+# Catching up involves new kinds of file system calls, such as saving a snapshot. If a restarted node makes no new kind
+# of call for this long, it is assumed to have caught up.
 QUIET_PERIOD_SECONDS = 2.0
-# A starting node gets this long for its first file system call. Some stores listen long before they touch a file.
+# This is the timeout for a starting node's first file system call. It is generous, because some stores open their port
+# long before they touch a file.
 FIRST_POINT_TIMEOUT_SECONDS = 5.0
 
 
@@ -82,8 +87,8 @@ def _observe_without_crashing(phase: NodePhase) -> CrashChoice:
 class CrashSeries:
     """Crashes one node (the victim) at a file system call, and possibly again during its recovery.
 
-    Every attempt is recorded. Normally the calls are chosen during the run. In a replay, the fault's parameters name
-    the exact calls, and the code calls the fault "pinned".
+    Every attempt is recorded. Normally the system calls are chosen during the run. In a replay they are fixed in
+    advance ("pinned") by the fault's parameters.
     """
 
     def __init__(self, lifecycle: FaultLifecycle, ctx: FaultContext, script: CrashScript) -> None:
@@ -94,8 +99,8 @@ class CrashSeries:
         self._is_pinned = "point" in self._parameters
         self._methods = list(CRASH_METHODS[self._kind])
         self._last_maintenance_action: str | None = None
-        # These are the file system calls of a normal start. The node is not crashed at them until it accepts
-        # connections, so that a crash meant for later does not happen during the start.
+        # These are the file system calls of a normal start. They are ignored until the node accepts connections, so
+        # that a crash planned for later does not happen during the start.
         self._startup_points: frozenset[str] = frozenset()
 
     def run_first_crash(self, choice: CrashChoice) -> bool:
@@ -116,8 +121,8 @@ class CrashSeries:
         missed_points = choice.wanted if point is None else ()
         is_late = point is None and self._script.is_worth_continuing()
         if is_late:
-            # The node made none of the file system calls at which it was to crash. Preparing the crash took a long
-            # time, so try to crash the node at a later call instead of giving up.
+            # The node never made the system call at which it should crash. Giving up would waste seconds of
+            # preparation, so try to crash the node at a later call.
             if not self._is_pinned:
                 choice = choose_crash_at_next_syscall(phase, self._methods)
             point = self._await_late_crash_point(choice)
@@ -145,8 +150,8 @@ class CrashSeries:
             choice = self._choose_next_recovery_crash(phase)
             point, passed_points = self._run_phase_under_trap(choice, swap_majority=phase is NodePhase.QUORUM)
             method = choice.method_at(point) if point else None
-            # If the node made none of the expected calls, record them as missed, but only after a plain restart. A node
-            # that was catching up may have finished before the last crash, and so had no reason to make them.
+            # After a plain restart, record the expected system calls that never came. Do not record them for a node
+            # that had to catch up, because it may have been up to date already.
             missed_points = choice.wanted if point is None and phase is NodePhase.RESTART else ()
             attempt = CrashAttempt(
                 phase, method or self._methods[0], point, passed_points, missed_points, follow_up=True
@@ -167,9 +172,9 @@ class CrashSeries:
         self._ctx.crash_coverage.add_attempt(attempt)
 
     def _await_late_crash_point(self, choice: CrashChoice) -> str | None:
-        """Gives the node more time to make one of the chosen system calls, after its restart or maintenance is over.
+        """Waits a little longer for a system call at which to crash the node, when none has come at the planned time.
 
-        Returns the call at which the node was stopped, or None if no such call came in time.
+        Returns the call at which the node was stopped, or None after a timeout.
         """
         self._disks.arm_trap(self._victim.name, build_syscall_trap_for_crash(choice, self._kind))
         timeout_seconds = MANY_UPDATES_TIMEOUT_SECONDS if self._is_pinned else ANY_POINT_TIMEOUT_SECONDS
@@ -179,8 +184,8 @@ class CrashSeries:
     def _choose_next_recovery_crash(self, phase: NodePhase) -> CrashChoice:
         """Chooses at which file system calls the node is crashed again while it recovers from the previous crash."""
         crash_count = len(self.crashes)
-        # In the QUORUM phase, the node is crashed only once. Further crashes could let the old leader repair the node's
-        # data before any client has seen the damage.
+        # A node that the cluster needs for a majority (`QUORUM`) is crashed only once. During further crashes, the
+        # previous leader could repair the node's data before any client has seen the damage.
         if phase is NodePhase.QUORUM or self._kind == "error" or not self._script.is_worth_continuing():
             return _observe_without_crashing(phase)
         if self._is_pinned:
@@ -195,9 +200,9 @@ class CrashSeries:
     def _run_phase_under_trap(
         self, choice: CrashChoice, *, swap_majority: bool = False
     ) -> tuple[str | None, tuple[str, ...]]:
-        """Lets the node work, for example restart, until it makes a file system call that was chosen for its crash.
+        """Runs the node until it makes one of the file system calls that were chosen for its crash.
 
-        Returns two values:
+        Meanwhile the node restarts, serves clients or runs maintenance. Returns two values:
 
         - The call at which the node is now stopped, or None if it made none of the chosen calls.
         - All distinct file system calls that the node has made meanwhile.
@@ -218,10 +223,10 @@ class CrashSeries:
         return self._disks.close_trap(node), self._disks.trap_state(node).seen
 
     def _list_startup_points(self, phase: NodePhase) -> frozenset[str]:
-        """Returns the file system calls of a normal startup, which must not trigger a crash meant for the catch-up.
+        """Returns the file system calls to ignore during startup, if the node should crash later while catching up.
 
-        For example, a node may rewrite its log when it starts, and again when it installs a snapshot. A crash during
-        the catch-up is meant for the second rewrite, but would otherwise always happen at the first.
+        For example, a node may rewrite its log when it starts, and again when it installs a snapshot. The crash is
+        meant for the second rewrite, so the first must be ignored.
         """
         if phase is not NodePhase.CATCH_UP:
             return frozenset()
@@ -265,7 +270,8 @@ class CrashSeries:
         admin = self._ctx.admin
         for action in admin.maintenance_actions:
             self._last_maintenance_action = action
-            # The action runs in its own thread, because it does not return while the node is blocked in a system call.
+            # Request the maintenance action from another thread. The request hangs if the node gets stopped at a system
+            # call.
             run_action = partial(admin.run_maintenance_action, self._victim.name, action)
             self._script.run_in_thread_until(run_action, self._has_trap_fired)
             if self._has_trap_fired():
@@ -276,9 +282,9 @@ class CrashSeries:
         return self._disks.trap_state(self._victim.name).fired_at is not None
 
     def _withdraw_error_excuse(self) -> None:
-        """Makes the node's exits and logged errors count as failures again, because no I/O error was injected.
+        """Stops tolerating exits and logged errors from the node, because the planned I/O error never happened.
 
-        They were allowed beforehand, since a correct node may exit or log an error when a disk call fails.
+        A correct node may exit or log an error when a disk call fails, so the fault had allowed both in advance.
         """
         if self._kind != "error":
             return
@@ -325,6 +331,6 @@ class CrashSeries:
         victim = self._victim
         lost = victim.call_while_down(partial(self._disks.cut_power, victim.name, self._parameters.get("survives", 0)))
         if self._kind == "power":
-            # The node may lose power again while it recovers, so start to track its syncs for that next power cut.
+            # The node may lose power again while it recovers, and each power cut must be prepared separately.
             self._disks.prepare_power_cut(victim.name)
         return lost

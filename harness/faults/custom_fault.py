@@ -159,9 +159,9 @@ def _run_real_custom_fault(lifecycle: FaultLifecycle, ctx: FaultContext, targets
 
 
 def _may_run_on_any_node(fault: Fault) -> bool:
-    """Returns whether the custom fault may move on to other nodes if its first target does not accept it.
+    """Returns whether a custom fault may try other nodes if it cannot be injected on its first target.
 
-    That holds if the user asked for any one node (`one`), or for any one node of a role (such as `db:one`).
+    It may if the user asked for any one node (`one`), or for any one node of a group (such as `db:one`).
     """
     variant_for_role = f"{fault.parameters.get(ROLE_PARAMETER)}:{ANY_NODE}"
     return ANY_NODE in fault.targets or fault.parameters.get(VARIANT_PARAMETER) == variant_for_role
@@ -197,7 +197,10 @@ def _format_custom_fault_label(fault: Fault) -> str:
 
 @cache
 def make_custom_fault_type(name: str) -> FaultType:
-    """Returns the type of the custom fault with this name, whether or not an adapter defines that fault."""
+    """Builds the `FaultType` of a custom fault from its name alone.
+
+    The adapter is not consulted, so that stored runs can be read without loading it.
+    """
     return FaultType(
         name=name,
         description=CUSTOM_FAULT_MECHANISM,

@@ -1,14 +1,15 @@
-"""Runs the fault `rot` on a real node: kills the node, damages one of its files, and starts it again.
+"""Runs the file corruption fault (`rot`) on a real node: kills the node, damages a file, and restarts the node.
 
 If the node keeps running, the damage stays. If the node stops, its files are repaired so that the run can go on.
 
-Some damage cannot be detected, even with checksums. For example, a truncated log looks as if a crash had interrupted
-the last write. A correct node then starts without entries that it has acknowledged. Together with a lagging node, it
-could form a majority that lacks those entries. See Alagappan et al., "Protocol-Aware Recovery for Consensus-Based
-Storage", FAST 2018.
+Even checksums cannot reveal some damage: a truncated log, a lost last block, or a flipped bit in the last record. Each
+looks as if a crash had interrupted a write. So a correct node starts without entries that it has acknowledged. Together
+with a lagging node, it could form a majority that lacks those entries.
 
-That loss would not be the store's fault. So before causing such damage, the fault waits until the other nodes have
-acknowledged a new update. This proves that a majority of undamaged nodes has all earlier entries.
+To prevent that loss, such damage waits until the cluster has acknowledged an update that was sent after the kill. A
+majority of undamaged nodes then has that update, and all entries before it.
+
+See Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage", FAST 2018.
 """
 
 from __future__ import annotations
@@ -47,7 +48,8 @@ DEFAULT_PLACE = 0.3
 # A restarted node gets this long to either detect the damage or start serving.
 START_TIMEOUT_SECONDS = 15.0
 START_POLL_INTERVAL_NS = 50 * MILLISECOND
-# A node that accepts connections may still stop once it hears from the leader, so it is watched for this much longer.
+# A node with a damaged file may start normally, and stop only once it hears from the leader. So it is watched for this
+# long after it has started.
 WATCH_AFTER_START_NS = SECOND
 # One kind of damage reverts a block of a file to its earlier content. That content is at least this old.
 OLD_BLOCK_AGE_NS = SECOND
@@ -79,7 +81,7 @@ def damage_node_files(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fau
 def _lock_membership(lifecycle: FaultLifecycle, ctx: FaultContext) -> Iterator[None]:
     """Keeps membership changes and other file damage from running during the `with` block.
 
-    Damaging a node is safe only while that node is a minority. It may not be one if other nodes have been removed.
+    Damaging a node is safe only if the other nodes form a majority without it. Removing members could break that.
     """
     if not lifecycle.poll_until(partial(ctx.admin.membership_lock.acquire, blocking=False)):
         raise DamageSkippedError("a membership change or other damage lasted until its end")
@@ -149,10 +151,10 @@ class _DamageScript:
         return copy
 
     def _choose_harmless_damage(self, earlier_copy: DataFolderCopy | None) -> ChosenDamage:
-        """Chooses how to damage the node's files, such that a correct store loses no acknowledged update.
+        """Chooses how to damage the killed node's files, such that a correct store loses no acknowledged update.
 
-        Some damage makes the node forget writes. In that case, this first waits until the other nodes have committed a
-        newer update, which proves that they have those writes.
+        Some damage makes the node forget writes. Such damage is returned only after the other nodes have committed a
+        new update. A majority then has all earlier writes too.
         """
         tries = self._ctx.crash_coverage.count_damaged_files(self._request.kind)
         chooser = DamageChooser(self._find_files(), tries, earlier_copy)
@@ -240,8 +242,8 @@ class _DamageScript:
         start_count = node.start_count
         if node.call_while_down(partial(self._undo_damage, damage)):
             repair = "the damage was undone"
-        # The backup is from before the damage, so restoring it makes the node forget newer writes. Wait for a new
-        # update first, which shows that the other nodes have those writes.
+        # Restoring the backup makes the node forget all writes since the damage. So first wait until the other nodes
+        # commit a new update. Logs have no gaps, so a majority then has the earlier writes too.
         elif self._await_newer_update() and node.call_while_down(
             lambda: node.start_count == start_count and self._restore_backup()
         ):
@@ -261,7 +263,7 @@ class _DamageScript:
 
 
 def await_start_or_exit(lifecycle: FaultLifecycle, node: ClusterNode) -> None:
-    """Waits until a node that was started on damaged data serves or has exited, so that it gets to read the damage."""
+    """Gives a node with damaged files time to read them: waits until the node either serves or exits."""
     deadline = lifecycle.now_seconds() + START_TIMEOUT_SECONDS * lifecycle.time_scale
     while not node.is_serving and node.runtime.exit_status() is None and lifecycle.now_seconds() < deadline:
         lifecycle.raise_if_abandoned()
@@ -271,6 +273,7 @@ def await_start_or_exit(lifecycle: FaultLifecycle, node: ClusterNode) -> None:
 def mark_files_durable(ctx: FaultContext, node: str) -> None:
     """Makes a change to a node's files durable, so that a later power cut does not undo it."""
     if ctx.optional_disks is not None:
-        # This call fails on a machine that cannot track syncs. There are no power cuts there, so the error is ignored.
+        # Ignore the error from a machine that cannot track syncs. Such a machine cannot simulate power cuts either, so
+        # nothing will undo the change.
         with contextlib.suppress(HostError):
             ctx.disks.start_tracking_syncs(node)

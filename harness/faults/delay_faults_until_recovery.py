@@ -18,13 +18,14 @@ MIN_AVAILABLE_TIME_SHARE = 1 / 3
 # New faults wait while throughput is below this fraction of the throughput without faults. To leave a margin, the
 # fraction is twice the minimum that a run needs in order to pass.
 MIN_THROUGHPUT_SHARE = 0.2
-# At the beginning, faults are never delayed for this long. That lets them overlap even if the cluster is unavailable.
+# For this long after the faults begin, each fault starts on time, even if the cluster is unavailable. So the first
+# faults can overlap as planned.
 INITIAL_GRACE_NS = 4 * SECOND
 # Fault schedules assume that the cluster is unavailable for about this long after a fault.
 EXPECTED_OUTAGE_NS = 2 * SECOND
-# A slow store serves no updates during a long outage, which lowers its average throughput. So the next fault waits
-# until the average would stay high enough even after this many more outages. The number is above 1 because overlapping
-# faults can cause several elections in a row.
+# A run needs a minimum average throughput to pass, and each long outage lowers the average. So a slow store must serve
+# enough updates in advance to make up for this many outages. One would be too few, because overlapping faults can cause
+# several elections in a row.
 RESERVE_OUTAGE_COUNT = 3
 # A pause between updates is an outage if it is this many times longer than usual, and exceeds `MIN_OUTAGE_NS`.
 # A fixed limit alone would not do, because long pauses between updates are normal at low request rates.
@@ -64,8 +65,8 @@ class FaultPacer:
         elapsed_ns = now_ns - faults_start_ns - grace_ns
         if self._available_ns < MIN_AVAILABLE_TIME_SHARE * elapsed_ns:
             return True
-        # Require extra updates from a store that has had long outages. The run may end soon after the next outage, and
-        # the store would then have no time left to bring its average throughput back up.
+        # If the store has had long outages, let it serve extra updates before the next fault. The run may end right
+        # after the next outage, and must still reach the minimum average throughput.
         reserve_ns = RESERVE_OUTAGE_COUNT * max(0.0, self._longest_outage_ns - EXPECTED_OUTAGE_NS * time_scale)
         horizon_ns = min(elapsed_ns + reserve_ns, faults_end_ns - faults_start_ns - grace_ns)
         fault_free_updates = self._baseline_updates * horizon_ns / faults_start_ns

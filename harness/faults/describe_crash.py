@@ -18,7 +18,7 @@ class Crash(msgspec.Struct, frozen=True, omit_defaults=True):
     phase: NodePhase
     method: str
     point: str
-    # `late` is True if the crash came after the activity that it was meant to interrupt, such as a restart, had ended.
+    # `late` is True if the crash came later than planned, for example after a restart instead of during it.
     late: bool = False
     # `listening` is True if the node may be crashed only after it has started to accept connections.
     listening: bool = False

@@ -3,8 +3,8 @@
 On real nodes, every sync fails until the fault ends. For a full disk, the error is ENOSPC, as on file systems with
 delayed allocation.
 
-When the fault ends, the node is killed if it still runs, and is then restarted. Its unsynced writes are removed in
-between, because the kernel may discard pages that it failed to write back.
+The node may exit by itself. When the fault ends, the node is killed if it still runs, and is then restarted. Its
+unsynced writes are removed in between, because the kernel may discard pages that it failed to write back.
 """
 
 from __future__ import annotations

@@ -42,10 +42,10 @@ FAILPOINT_DESCRIPTIONS = {
     "after-snapshot": "after a snapshot, before its log is shortened",
 }
 FAILPOINT_METHODS = frozenset({"arm_failpoint", "fired_failpoints", "transfer_leadership", "take_snapshot"})
-# A failpoint in the write path fires at a randomly chosen write, between the 1st and this one.
+# A failpoint in the write path fires at the n-th write. n is random, and this is its maximum.
 MAX_WRITES_BEFORE_FIRING = 40
-# A failpoint in a vote or a snapshot might never be reached, because those are rare. So while the fault polls whether
-# the failpoint has fired, it requests an election or a snapshot once per this many polls.
+# Votes and snapshots are rare, so a failpoint in that code might never be reached. The harness therefore keeps
+# requesting an election or a snapshot until the failpoint fires. It sends one request per this many polls.
 POLLS_PER_REQUEST = 20
 
 
@@ -62,7 +62,8 @@ def _run_real_failpoint(lifecycle: FaultLifecycle, ctx: FaultContext, targets: F
     node, admin, failpoint = ctx.nodes[targets.nodes[0]], ctx.admin, lifecycle.fault.kind
     action, nth = lifecycle.fault.parameters["act"], lifecycle.fault.parameters["nth"]
     poll_numbers = itertools.count()
-    # This is how often the failpoint had already fired during earlier faults.
+    # This is the number of times that the failpoint fired in earlier faults. Only a higher number shows that it fired
+    # again.
     firings_before = 0
     has_stalled = False
 

@@ -51,10 +51,10 @@ class SampledFault(NamedTuple):
 
 
 class FaultTimeRanges(msgspec.Struct, frozen=True):
-    """The (minimum, maximum) ranges from which a schedule samples the duration of faults and the gaps between them.
+    """Holds (minimum, maximum) ranges for the duration of one type of fault, and for the gaps between such faults.
 
-    The first fault of the type starts after `first_delay_seconds`. In a short run, that delay is limited to
-    `max_first_delay_share` of the fault period.
+    The first fault is delayed by `first_delay_seconds`. In a short run that delay is capped: it may use only the
+    fraction `max_first_delay_share` of the time that the run has for faults.
     """
 
     duration_seconds: tuple[float, float]
@@ -81,20 +81,19 @@ class SchedulePolicy(msgspec.Struct, frozen=True):
     # `sample_variant(variant, rng, number)` chooses the targets and parameters of one fault. For example, if the second
     # kill of a run is `kill:leader`, then `variant` is "leader" and `number` is 2.
     sample_variant: Callable[[str, Random, int], SampledFault] = _use_variant_as_target
-    # These forms of the fault, such as the `leader` of `kill:leader`, run first, so that even a short run includes
-    # them.
+    # These variants run first, so that even a short run includes them. For `kill`, "leader" stands for `kill:leader`.
     opening_variants: tuple[str, ...] = ("leader",)
     # This variant is used when a run needs a fault that affects the leader.
     leader_variant: str = "leader"
-    # These extra forms of the fault appear only in long runs, after every entry of `variants` has run once.
+    # These faults appear only in long runs, after each fault in `variants` has run once.
     long_run_variants: tuple[str, ...] = ()
     # Opt-in variants run only if the user names them, because some correct stores do not survive them.
     opt_in_variants: tuple[str, ...] = ()
 
     def draw_round(self, rng: Random, *, is_first_round: bool) -> list[str]:
-        """Returns the next faults of this type to run, such as `halves` and `isolate-leader` for partitions.
+        """Returns the next batch of faults to run, such as `halves` and `isolate-leader` for partitions.
 
-        The order is random, except that the first list of a run begins with `opening_variants`.
+        The batch is shuffled. With `is_first_round`, the faults in `opening_variants` come first.
         """
         if is_first_round:
             opening, variants = self.opening_variants, list(self.variants)
@@ -162,7 +161,7 @@ class RealImplementation(msgspec.Struct, frozen=True):
     needs_sync_tracking: bool = False
     # This predicate selects the nodes that can be targets when the fault starts. None allows all nodes.
     can_target: Callable[[ClusterNode], bool] | None = None
-    # The store's adapter must implement these methods for local and Docker clusters.
+    # To run this fault on a local or Docker cluster, the store's adapter must implement the methods named here.
     adapter_methods: frozenset[str] = frozenset()
     # To run this fault on an existing cluster that the user manages, the adapter must implement the methods named here.
     # None means that the fault is not available on such clusters.
@@ -191,9 +190,10 @@ class FaultType(msgspec.Struct, frozen=True, kw_only=True):
     real: RealImplementation | None = None
     # The schedule policy is None if the fault type cannot be requested with `--faults`.
     schedule_policy: SchedulePolicy | None = None
-    # `sample_for_chaos` generates one random fault for `--faults chaos` in the simulator, given all node ids.
-    # The sampled fault may omit `order`, the shuffled node list from which targets are picked. The caller adds it.
-    # If `sample_for_chaos` is None, the simulator never picks this fault type at random.
+    # `sample_for_chaos(rng, node_ids)` generates one random fault for `--faults chaos` in the simulator. If it is None,
+    # chaos runs never use this fault type.
+    #
+    # It need not set the parameter `order` (the shuffled node list), because the caller adds that.
     sample_for_chaos: Callable[[Random, tuple[str, ...]], SampledFault] | None = None
     # `select_edges` returns the network links that a fault affects. It is None if the fault leaves the network alone.
     select_edges: EdgeSelector | None = None

@@ -1,7 +1,7 @@
 """Asks nodes to take a snapshot of the state that they have applied.
 
-Runs with this fault keep the logs short (see `SHORT_LOG_LIMITS`), so that a node that was away for a while has to
-install its leader's snapshot.
+When this fault is enabled, the nodes keep only short logs (see `SHORT_LOG_LIMITS`). So a node that was away for a while
+has to install its leader's snapshot.
 """
 
 from __future__ import annotations

@@ -24,9 +24,9 @@ def format_as_ms(duration_ns: int) -> str:
 
 
 def describe_crash_within_raft_step(fault: Fault) -> str:
-    """Returns a clause that says after how many more actions, such as sends, a simulated node crashes.
+    """Describes how soon a simulated node crashes, counted in actions ("effects") such as sending a message.
 
-    Returns "" if the node crashes at once.
+    The text is meant to be appended to a sentence. It is "" if the node crashes at once.
     """
     effects = fault.parameters.get("effects", 0)
     if not effects:
@@ -35,7 +35,10 @@ def describe_crash_within_raft_step(fault: Fault) -> str:
 
 
 def describe_trigger(trigger: Trigger) -> str:
-    """Returns a short text such as "leader-elected 2 of n3 + 3 ms"."""
+    """Describes the event that a fault waits for, in a few words.
+
+    For example, "leader-elected 2 of n3 + 3 ms" means 3 ms after n3 wins its second election.
+    """
     parts = [trigger.on]
     if trigger.nth > 1:
         parts.append(str(trigger.nth))

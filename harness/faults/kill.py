@@ -1,10 +1,13 @@
 """Kills nodes with SIGKILL, and later restarts them on the same disk.
 
-The target is `one` node, the `leader`, the `followers`, a `minority`, a `majority`, or `all` nodes. Several nodes are
-killed a few tens of milliseconds apart, with the leader last. Data that was written but not synced survives a kill.
+The target is `one` node, the `leader`, a `minority`, a `majority`, `all` nodes, or the `followers`. Killing the
+followers leaves the leader without a majority.
 
-The simulator can also kill a node between two of its actions, such as writing an entry and sending a message. With the
-parameter `effects` set to 3, for example, the node dies at its third action from now.
+Several nodes die at most 40 ms apart, as when a rack loses power. The leader dies last. Data that was written but not
+synced survives a kill.
+
+The simulator can also kill a node at an exact point, such as between writing an entry and sending a message. Such
+actions are called effects. With `effects=3`, the node dies at its third action from now.
 """
 
 from __future__ import annotations
@@ -78,8 +81,8 @@ def kill_and_restart_nodes(
             [name for name, status in statuses.items() if status is not None and name not in survivors]
         )
         were_down = sorted(node.name for node in nodes if node.name not in killed_pids)
-        # These nodes were just sent SIGKILL. Any other exit status means that the node had already crashed, which is a
-        # failure unless another fault caused it.
+        # Find the nodes that crashed by themselves before the kill: their exit status is not SIGKILL. Leave out nodes
+        # that another fault, such as a disk error, may have caused to exit.
         crashed = {name for name, status in statuses.items() if status not in {SIGKILL_EXIT_STATUS, None}} - excused
         if not were_down and not survivors and not crashed and None not in statuses.values():
             descriptions = {name: _describe_exit_status(status) for name, status in statuses.items()}
@@ -104,13 +107,15 @@ def _kill_once_running(
     If a node is down, this waits until it runs again. Otherwise the exit status of an earlier kill could be mistaken
     for proof that this kill worked. Raises `TargetsDownError` if no node could be killed.
 
-    Returns the killed nodes that were allowed to exit anyway, because of another fault such as a disk error.
+    Returns the nodes that also had a fault such as a disk error. They may have exited by themselves, and the caller
+    must not count that as a bug.
     """
     excused: set[str] = set()
 
     def kill_running_nodes() -> bool:
         for node in nodes:
-            # Read this before the kill as well as after it, because the other fault may end at any moment.
+            # `may_exit` is True while a fault such as a disk error is active on the node. That fault can end at any
+            # moment, so check both before and after the kill.
             was_allowed_to_exit = node.may_exit
             if node.name in killed_pids or not (pid := node.kill_if_running()):
                 continue
@@ -137,8 +142,8 @@ def _describe_exit_status(status: int | None) -> str:
 def await_new_processes(lifecycle: FaultLifecycle, killed: Sequence[ClusterNode], old_pids: dict[str, int]) -> None:
     """Reports the end of the fault, and waits until each killed node has restarted and accepted a connection."""
     new_pids = {node.name: node.pid for node in killed}
-    # Remember each node that has served since its restart. The nodes may never all be up at the same moment, because
-    # the next fault can kill one of them again.
+    # A node counts as recovered once it has served after its restart, so remember those nodes. Waiting until all are up
+    # at once might never end, because the next fault can kill one again.
     serving_pids: dict[str, int] = {}
 
     def probe_all_restarted() -> Evidence | None:
@@ -157,8 +162,8 @@ def await_new_processes(lifecycle: FaultLifecycle, killed: Sequence[ClusterNode]
 
 def kill_nodes_and_report_step(lifecycle: FaultLifecycle, nodes: Sequence[ClusterNode]) -> list[ClusterNode]:
     """Kills nodes for a multi-step fault, and logs the kill. Returns the nodes that the caller must restart."""
-    # Include nodes that are already down because of another fault, such as a disk error. Leave out nodes that have
-    # exited unexpectedly, because the cluster restarts those automatically.
+    # The caller must also restart nodes that exited because of a fault such as a disk error. It must not restart nodes
+    # that exited unexpectedly, because the cluster does that automatically.
     killed = [node for node in nodes if node.kill_if_running() or node.may_exit]
     for node in killed:
         node.mark_down()
@@ -201,8 +206,8 @@ def _kill_now_or_mid_step(ctx: SimulatedFaultContext, active_fault: SimulatedFau
     host = ctx.hosts[node]
     effects = active_fault.fault.parameters.get("effects", 0)
     if host.up and effects:
-        # The node is set to die after a number of further actions. It has only one such counter, so if two faults set
-        # the counter, the earlier death applies.
+        # Start a countdown that kills the node after it has done a few more things, such as sending messages. If
+        # another fault has already started a countdown, keep the shorter one.
         if host.effects_until_crash < 0 or effects <= host.effects_until_crash:
             host.effects_until_crash = effects - 1
             ctx.pending_crashes[node] = active_fault
@@ -213,7 +218,10 @@ def _kill_now_or_mid_step(ctx: SimulatedFaultContext, active_fault: SimulatedFau
 
 
 def kill_node_within_raft_step(ctx: SimulatedFaultContext, node: str) -> None:
-    """Carries out a kill that a fault had scheduled for one of the simulated node's actions, such as a send."""
+    """Kills a simulated node in the middle of its work, for example just as it sends a message.
+
+    This is called when the countdown that a `kill` fault has started runs out.
+    """
     _kill_and_record_node(ctx, ctx.pending_crashes.pop(node), node)
 
 
@@ -225,7 +233,7 @@ def _kill_and_record_node(ctx: SimulatedFaultContext, active_fault: SimulatedFau
 def heal_simulated_kill(ctx: SimulatedFaultContext, active_fault: SimulatedFault) -> Evidence:
     """Ends a simulated kill by restarting the target nodes, except those that another fault keeps down.
 
-    A kill that was set for one of a node's next actions, and has not happened yet, is cancelled.
+    If the fault had scheduled a delayed kill that has not happened yet, that kill is cancelled.
     """
     for node in active_fault.nodes:
         down_reasons = ctx.down_reasons[node]

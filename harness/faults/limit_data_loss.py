@@ -1,10 +1,10 @@
 """Makes sure that only one node loses data in a run, once a fault has damaged a file.
 
-After a node's file has been damaged, the faults `rot` and `replace` may hit only that same node. If the store has
-several roles (groups of nodes), the limit applies to each role separately.
+Two faults destroy data: `rot` corrupts a file, and `replace` wipes a node. After the first corruption, both may hit
+only that same node. If the store has several roles (groups of nodes), each role has its own limit.
 
-Even a minority of two nodes could be too many, because a store may keep only three copies on five nodes. The limit
-lasts for the whole run, because the harness cannot see whether the store has repaired the damage.
+Losing two of five nodes would not be safe, because a store may keep only three copies of its data. The limit lasts for
+the whole run, because the harness cannot see whether the store has repaired the damage.
 """
 
 from __future__ import annotations
@@ -19,10 +19,11 @@ ONLY_ONE_DAMAGED_NODE = "files of another node were damaged before, and only one
 
 
 def select_node_to_lose_data(lifecycle: FaultLifecycle, ctx: FaultContext, target: str) -> ClusterNode | None:
-    """Returns the node whose data a fault may destroy. Normally this is `target`.
+    """Returns the node whose data a fault may destroy.
 
-    Only one node of a group (role) may lose data. So if another node was damaged before, that node is returned instead.
-    If the user asked for `target` by name, no substitute is allowed, and the result is None.
+    - Normally the result is `target`.
+    - If another node of the same group was damaged before, the result is that node. Only one node may lose data.
+    - If that would override a target that the user chose by name, the result is None.
 
     The caller must hold the lock on membership changes.
     """

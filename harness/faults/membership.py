@@ -2,8 +2,8 @@
 
 - `remove` takes the target nodes out of the cluster in one change.
 - `shrink` removes nodes one at a time until one is left, and adds them back in the same way.
-- `hasty` sends two changes at once to a newly elected leader, which has to reject any change that it cannot make yet.
-- `set` chooses new voters and learners at random. Only simulated chaos generates it.
+- `hasty` sends two changes at once to a newly elected leader. The leader must reject a change that is not safe yet.
+- `set` chooses new voters and learners at random. It is used only by `--faults chaos` in the simulator.
 """
 
 from __future__ import annotations
@@ -123,8 +123,8 @@ def _run_real_membership_change(lifecycle: FaultLifecycle, ctx: FaultContext, ta
 def _request_overlapping_changes(admin: ClusterOperator, voters: Sequence[str]) -> None:
     """Tests whether a new leader copes with a membership change that arrives while another is in progress.
 
-    Transfers the leadership, and at once sends the new leader two changes a few milliseconds apart. Then it sends the
-    same pair again.
+    Transfers the leadership, and at once sends the new leader two changes a few milliseconds apart. The two changes are
+    sent twice.
     """
     membership = admin.fetch_membership()
     if membership is None:
@@ -152,14 +152,17 @@ def _inject_simulated_membership_change(ctx: SimulatedFaultContext, active: Simu
         return
     for host in ctx.hosts.values():
         for _ in range(parameters.get("times", 1)):
-            # Check the leadership before every request, because the previous request may have set off a fault that
-            # crashed this node.
+            # Check before each request that the host is still the leader. It may have crashed while it handled the
+            # previous request, if a kill fault was pending.
             if is_leader(host):
                 request_membership_change(ctx, host, _select_new_voters(host, active), parameters.get("learners", ()))
 
 
 def _remove_next_simulated_node(ctx: SimulatedFaultContext, fault_and_count: tuple[SimulatedFault, int]) -> None:
-    """Asks the leader to drop the fault's first `count` target nodes, and schedules the removal of the next one."""
+    """Removes one more node from a simulated cluster, and schedules the next removal.
+
+    After this step, `count` nodes should be gone in total.
+    """
     active, count = fault_and_count
     if active.is_healed or count > len(active.nodes):
         return
@@ -184,7 +187,8 @@ def _select_new_voters(leader: SimulatedHost, active: SimulatedFault) -> list[st
 def _heal_simulated_membership_change(ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
     """Starts to add all nodes back to the cluster.
 
-    Returns the increase in the configuration's log index. A value above 0 shows that the membership really changed.
+    Also reports whether the membership really changed during the fault. If it did, the returned number is above 0: it
+    says how far the log index of the latest configuration has advanced.
     """
     active.is_healed = True
     schedule_membership_restore(ctx)

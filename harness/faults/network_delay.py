@@ -33,7 +33,8 @@ from splitbrain.harness.net.interface import AddressPair
 from splitbrain.harness.net.partitions import PROBE_TIMEOUT_SECONDS, PartitionTracker
 
 DELAY_KINDS = ("slow-leader", "slow-one", "slow-all")
-# These ranges are chosen so that the largest delay plus the largest jitter is less than an election timeout.
+# A delayed message must still arrive within an election timeout. So the largest delay plus the largest jitter stays
+# below that timeout.
 DELAY_RANGE_MS = (60, 120)
 JITTER_RANGE_MS = (0, 40)
 # A link's baseline latency is the lowest of this many probes, because a busy machine can slow down any single probe.
@@ -95,9 +96,10 @@ class _DelayProber:
         return {**self._build_recovery_evidence(), "left_out_with_an_end_down": unconfirmed}
 
     def _list_unconfirmed_pairs(self) -> list[AddressPair]:
-        """Returns the address pairs on which no probe has been fast since the delay was removed.
+        """Returns the links that may still be slow after a delay fault has ended.
 
-        Pairs that another fault has partitioned are left out.
+        A link counts as fast again once a test packet has crossed it in less than the injected delay. Links that
+        another fault has partitioned are left out.
         """
         pairs = self._partitions.filter_unpartitioned(self._probed_pairs)
         return sorted(pair for pair in pairs if self._lowest_after_ms.get(pair, self._delay_ms) >= self._delay_ms)

@@ -114,8 +114,8 @@ def _run_real_out_of_memory(lifecycle: FaultLifecycle, ctx: FaultContext, target
 def _restore_memory_limits(node: ClusterNode, original_limits_by_pid: Mapping[int, MemoryLimits]) -> None:
     if not original_limits_by_pid:
         return
-    # A process that started during the fault may have inherited the low limit, and has no saved limits of its own. It
-    # gets the limits that were saved for the first process.
+    # A process that started during the fault may have inherited the low memory limit. Its normal limit is unknown, so
+    # it gets the original limit of another process of this node.
     default_limits = next(iter(original_limits_by_pid.values()))
     for pid in node.runtime.process_ids():
         if address_space_bytes(pid):

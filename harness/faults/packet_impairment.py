@@ -59,7 +59,8 @@ PROBES_PER_BURST = 40
 BURST_TIMEOUT_SECONDS = 0.6
 # The size of a probe includes its headers.
 PROBE_BYTES = 250
-# A busy machine may lose this share of the probes on a healthy link.
+# A link counts as healthy if it loses at most this fraction of the test packets. A busy machine can lose a few even
+# without a fault.
 TOLERATED_LOSS_SHARE = 0.02
 
 TOTAL_LOSS = {"loss": 1.0}
@@ -170,7 +171,8 @@ def _send_probe_bursts(ctx: FaultContext, pairs: Sequence[AddressPair]) -> tuple
     arrivals_by_pair = get_network_with_packet_faults(ctx).send_probe_burst(
         unblocked, PROBES_PER_BURST, BURST_TIMEOUT_SECONDS
     )
-    # Ignore links that another fault has partitioned during the test, because they lose their probes anyway.
+    # Another fault may have partitioned some links while the test packets were under way. Ignore those links, because
+    # the partition would explain their lost packets.
     still_unblocked = ctx.partitions.filter_unpartitioned(unblocked)
     counts, dead_pairs = ProbeCounts(), []
     for pair, arrivals in arrivals_by_pair.items():
@@ -234,8 +236,8 @@ def _bandwidth_delay_ns(fault: Fault) -> int:
 
 def _count_affected_messages(active_fault: SimulatedFault) -> int:
     """Returns how many messages on the fault's links have been affected by this kind of impairment so far."""
-    # Delays and bandwidth limits affect every message, so count all messages on the links. Do the same for duplication,
-    # because a simulated TCP link discards duplicates, which leaves none to count.
+    # Delays and bandwidth limits affect every message on the links. Duplicates cannot be counted, because a simulated
+    # TCP link discards them. So in all three cases, return the total number of messages.
     if active_fault.fault.family == "delay" or active_fault.fault.kind in {"bandwidth", "duplicate"}:
         return sum(link.impaired_path_count for link in active_fault.links)
     return sum(link.disturbed_count for link in active_fault.links)
@@ -265,8 +267,8 @@ def _sample_impairment_variant(kind: str, rng: Random, number: int) -> SampledFa
         "duplicate": {"double": rng.uniform(0.1, 0.5)},
         "reorder": {"late": rng.uniform(0.05, 0.3)},
         "corrupt": {"corrupt": rng.uniform(0.02, 0.1)},
-        # The rates are in bytes per second. The test packets that confirm the fault are sent at twice the higher rate,
-        # so they queue up measurably under either limit.
+        # The limit is 30 or 60 kB/s. The test packets that confirm the fault are sent at about 120 kB/s, so either
+        # limit delays them measurably.
         "bandwidth": {"rate": rng.choice((30_000, 60_000))},
     }
     parameters = {name: round(value, 3) for name, value in parameters_by_kind[kind].items()}

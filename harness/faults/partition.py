@@ -90,8 +90,8 @@ def _select_blocked_edges(fault: Fault, leader: str, order: Sequence[str], previ
     half = len(order) // 2
     match fault.kind:
         case "halves" | "majority-minority":
-            # The first `half` nodes form the minority. If the fault has a target node, that node is placed among them.
-            # If the fault has no target node, the leader is placed in the majority.
+            # The partition splits the list `order` in two, and the first part is the minority. If the fault has a
+            # target node, move that node into the minority. Otherwise move the leader into the majority.
             if targets := resolve_targets(fault, leader, order):
                 order = _swap_node_to_index(order, targets[0], 0)
             else:
@@ -256,9 +256,10 @@ def _probe_links_blocked(
 def _await_links_restored(
     lifecycle: FaultLifecycle, partitions: PartitionTracker, probed_pairs: Sequence[AddressPair], **heal_evidence: Any
 ) -> None:
-    """Reports the end of the partition, and waits until probes pass again on all links that no other fault blocks.
+    """Reports the end of the partition, and waits until test packets get through again.
 
-    A link cannot be probed while one of its endpoints is down. After the timeout, such links are left out and listed.
+    Links that another fault still blocks are ignored. Links to nodes that are down cannot be tested. After a timeout,
+    the recovery is accepted without them, and the fault's report lists them.
     """
     restored: set[AddressPair] = set()
     # `still_blocked` holds the links on which the last probe was lost, although both ends were running.
@@ -427,8 +428,8 @@ PARTITION = FaultType(
     simulated=SimulatedImplementation(inject_simulated_partition, heal_simulated_partition),
     schedule_policy=SchedulePolicy(
         FaultTimeRanges(duration_seconds=(2.2, 3.2), gap_seconds=(0.9, 1.5)),
-        # `isolate-leader` is listed twice to test two cases. Once, the old leader rejoins the whole cluster. The other
-        # time, `leaders-apart` follows and keeps the old leader cut off from the new one.
+        # `isolate-leader` is listed twice to test two cases. In one case, the old leader simply rejoins the cluster. In
+        # the other, it rejoins but stays cut off from the new leader (`leaders-apart`).
         variants=(*COMMON_PARTITION_KINDS, "isolate-leader"),
         opening_variants=("halves", "isolate-leader", "leaders-apart", "isolate-one", "isolate-leader"),
         sample_variant=_sample_partition_variant,

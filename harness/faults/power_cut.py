@@ -1,15 +1,15 @@
 """Cuts the power of nodes, so that any subset of their unsynced writes may be lost.
 
-Only a power cut exposes a node that acknowledges an update before it is on disk, because `kill -9` leaves written data
-in the page cache.
+Only a power cut exposes a node that acknowledges an update before it is on disk. `kill -9` cannot, because it leaves
+written data in the page cache.
 
-A real node is killed, and the writes that it never synced are then removed from its files (see
-`harness/disk/disk_fault_interface.py`). If the parameter `survives` is not 0, it seeds a random choice of unsynced
-writes that survive, some of them torn.
+A real node is killed, and its unsynced writes are then removed from its files (see
+`harness/disk/disk_fault_interface.py`). With `survives=0`, all of them are removed. Any other value is a random seed
+that decides which writes survive, whole or torn.
 
-The kind `unsynced-names` cuts the power of all nodes and follows POSIX strictly: a file's creation, rename or removal
-is undone unless its directory was synced. ext4 and XFS guarantee more and many stores rely on that, so this kind runs
-only if the user names it. The simulator's disk is always that strict.
+`power:unsynced-names` is a stricter form, which hits all nodes. It also undoes the creation, renaming or removal of a
+file if the directory was not synced. POSIX allows that, and the simulator's disk is always that strict. But many stores
+rely on the stronger guarantees of ext4 and XFS, so this form runs only if the user names it.
 """
 
 from __future__ import annotations
@@ -45,7 +45,8 @@ from splitbrain.harness.util.threads import map_in_threads
 from splitbrain.harness.util.units import SECOND
 
 POWER_CUT_MECHANISM = "SIGKILL, then unsynced writes are removed from the data"
-# For at least this long before a power cut, files are copied at every sync, so that the synced data is known exactly.
+# A power cut must know exactly which data was synced. So for at least this long beforehand, the harness saves a copy of
+# a file whenever the node syncs it.
 PREPARATION_NS = SECOND // 2
 MAX_SURVIVAL_SEED = 2**31
 UNSYNCED_NAMES = "unsynced-names"
@@ -121,8 +122,8 @@ def _sample_power_cut_for_chaos(rng: Random, node_ids: tuple[str, ...]) -> Sampl
 
 def _translate_power_cut_for_real_nodes(fault: Fault) -> tuple[Fault | None, str | None]:
     if isinstance(fault.at, Trigger):
-        # Before a real power cut, the node's syncs must be tracked for a moment. A fault that must react to an event,
-        # such as an election, has no time for that. So it becomes a plain kill.
+        # A power cut on real nodes takes a moment to prepare. A fault that must react to an event, such as an election,
+        # has no time for that. So it becomes a plain kill.
         kill = msgspec.structs.replace(copy_fault_without_parameters(fault, "effects"), family="kill", kind="kill")
         return kill, "power failure becomes kill -9: unsynced data survives it"
     if fault.parameters.get("effects"):

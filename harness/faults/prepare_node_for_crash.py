@@ -1,12 +1,12 @@
-"""Brings a node into the state in which it is to crash, and afterwards exposes any damage from the crash.
+"""Sets up the situation in which a node will be crashed, and afterwards exposes any damage from the crash.
 
-Such a state is called a phase. Examples are restarting, and catching up with the leader.
+Such a situation is called a phase. Examples are restarting, and catching up with the leader.
 
-Damage to one node stays invisible as long as the other nodes can serve without it. So after the crash, the node is made
-the leader, or other nodes are killed so that no majority exists without it.
+Damage to one node stays invisible as long as the other nodes can serve without it. So after the crash, other nodes are
+killed or paused until the crashed node must lead or complete a majority.
 
-Every step only kills, starts or pauses nodes, which a correct store must survive in any order. Every wait has a
-timeout, because a damaged store may never reach the awaited state.
+A correct store must survive all of this, because nodes are only killed, started and paused. Every wait has a timeout,
+because a damaged store may never reach the awaited state.
 """
 
 from __future__ import annotations
@@ -23,16 +23,17 @@ from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.util.threads import map_in_threads
 
 POLL_INTERVAL_SECONDS = 0.02
-# To check that the cluster works between two steps of a crash, the fault waits for this many new updates.
+# After killing or starting nodes, the crash fault waits for this many new updates to see that the cluster works.
 FEW_UPDATES = 5
-# After the crash, the node is made the leader and serves this many updates. That lets clients see any data it has lost.
+# If the crashed node is made the leader, it serves this many updates. That lets clients see any data it has lost.
 UPDATES_AS_LEADER = 25
 # This many updates are enough to trigger a snapshot, if the store's snapshot threshold is set low.
 MANY_UPDATES = 150
 MANY_UPDATES_TIMEOUT_SECONDS = 4.0
 # Before a crash is injected, a node that is restarting after an unexpected exit gets this long to come back.
 HEALTH_TIMEOUT_SECONDS = 2.0
-# A node counts as healthy once it has not exited for this long, since a crash-looping node may listen briefly.
+# A node counts as healthy only if its last unexpected exit is at least this long ago. An open port is not enough,
+# because a node in a crash loop also listens briefly.
 MIN_STABLE_SECONDS = 3.0
 # The crash fault waits at most this long for a node to start or for an election to finish.
 STEP_TIMEOUT_SECONDS = 10.0
@@ -69,14 +70,15 @@ class CrashScript:
         self._has_cluster_stalled = False
         leader = lifecycle.resolved["leader"]
         names = list(dict.fromkeys([preferred, *lifecycle.fault.parameters["order"]]))
-        # The first node in `names` is the one to crash. Put the leader first if it is to crash, and last otherwise.
+        # The first node in `names` will be crashed. If the crash is meant for the leader, sort the leader first.
+        # Otherwise sort it last, so that a follower is crashed.
         names.sort(key=lambda name: (name == leader) != (phase is NodePhase.LEADER))
         self.victim, *self._others = (ctx.nodes[name] for name in names)
         self._minority_size = len(self._others) // 2
 
     @property
     def affected_nodes(self) -> list[ClusterNode]:
-        """Returns the node that is crashed, and all other nodes that this script has killed."""
+        """Returns the crashed node, and all other nodes that this fault has killed along the way."""
         return list({self.victim.name: self.victim, **self._ever_killed}.values())
 
     def await_healthy_cluster(self) -> bool:
@@ -102,7 +104,8 @@ class CrashScript:
         if self.phase is NodePhase.CATCH_UP:
             self.await_many_updates()
             if not self._lifecycle.fault.parameters.get("spares_majority"):
-                # Restarting the leader clears the old entries from its memory, which forces it to send a snapshot.
+                # Make the lagging node catch up from a snapshot. The leader could still send the missing entries from
+                # its memory, so restart all other nodes to clear that memory.
                 self.kill_nodes(self._others)
                 self.start_nodes(self._others)
             return
@@ -185,7 +188,7 @@ class CrashScript:
         await_exit_of_killed_nodes(self._ctx, killed)
 
     def start_nodes(self, nodes: Sequence[ClusterNode]) -> None:
-        """Starts those of the nodes that this script has killed and not yet restarted."""
+        """Starts the given nodes. Skips any node that this fault has not killed, or has already restarted."""
         down_nodes = [node for node in nodes if node.name in self._awaiting_start]
         self._awaiting_start -= {node.name for node in down_nodes}
         map_in_threads(ClusterNode.start, down_nodes)
@@ -227,7 +230,7 @@ class CrashScript:
         return True
 
     def sleep(self, seconds: float, *, scaled: bool = True) -> None:
-        """Sleeps in short intervals, so that the script notices when the cluster shuts down."""
+        """Sleeps in short intervals, so that the fault can stop promptly if the cluster shuts down."""
         self.wait_until(lambda: False, seconds, scaled=scaled)
 
     def run_in_thread_until(self, function: Callable[[], object], condition: Callable[[], bool]) -> None:

@@ -5,7 +5,8 @@ the cluster might never be up, and the run would test nothing.
 
 So for fault types marked `sequential`, each fault waits until the cluster has recovered from the previous one. Later
 faults of that type are postponed by the same time. Faults that no longer fit into the run are reported as not reached.
-This module has no side effects.
+
+In the simulator, no fault ever has to wait. This module has no side effects.
 """
 
 from __future__ import annotations
@@ -19,11 +20,12 @@ from splitbrain.harness.faults.catalog import FAULT_TYPES
 class FaultSequencer:
     """Delays a fault until the cluster has recovered from the previous fault of the same type.
 
-    Tracks how far each fault type is behind its schedule. Faults that start or end at an event are never delayed.
+    Tracks how far each fault type is behind its schedule. Only faults with fixed times are delayed, and not those that
+    react to an event such as an election.
     """
 
     def __init__(self) -> None:
-        # This is the time by which all faults have been postponed. A single fault type may be delayed further.
+        # All faults have been postponed by this many nanoseconds. Individual fault types may be delayed further.
         self._common_delay_ns = 0
         self.delay_ns_by_type: dict[str, int] = defaultdict(lambda: self._common_delay_ns)
         self._unfinished_by_type: dict[str, Fault] = {}

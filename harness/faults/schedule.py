@@ -1,13 +1,14 @@
 """Generates a fault schedule from a seed. This module has no side effects.
 
-Purely random faults often cancel each other out. For example, an isolated leader can do no harm if it is killed at
-once. So the schedule follows these rules:
+Purely random faults often cancel each other out. For example, isolating a leader tests nothing if another fault kills
+that leader at once. So the schedule follows these rules:
 
-- Each fault type starts with a fixed sequence, usually of faults that hit the leader. Its other forms follow in random
-  order without repetition, so that even a short run includes most of them.
+- Important faults, such as killing the leader, come first. The others follow in random order without repetition, so
+  that even a short run includes most of them.
 - Faults of different types may overlap, but faults of one type never do.
 - Some kills are delayed so that they happen during a partition; see `PARTITION_RULE_BY_KILL_VARIANT`.
-- Faults that no consensus protocol survives, such as a lying fsync, are never generated.
+- Faults that no consensus protocol survives are never generated. Examples are a lying fsync, and a node that returns
+  with a wiped disk under its old id.
 
 All faults here start and end at fixed times. `triggers.py` handles faults that start at an event. A store with several
 roles, such as an app and a cache, uses `schedule_for_roles.py` instead.
@@ -41,8 +42,8 @@ class KillDuringPartition(msgspec.Struct, frozen=True):
     partition_kinds: tuple[str, ...]
     # The delay from the start of the partition to the kill is drawn from this (minimum, maximum) range.
     offset_seconds: tuple[float, float]
-    # The partition must continue for this long after the killed nodes restart. A negative value lets the partition end
-    # that long before the restart.
+    # A kill is placed in a partition only if the partition lasts this long beyond the restart of the killed nodes. With
+    # a negative value, the partition may end that long before the restart.
     partition_margin_seconds: float
     # The next kill starts no sooner than this long after the end of the partition.
     cooldown_seconds: float = 0.0
@@ -50,24 +51,30 @@ class KillDuringPartition(msgspec.Struct, frozen=True):
 
 KILL_DURING_ISOLATION = KillDuringPartition(("halves", "isolate-leader", "isolate-one"), (0.2, 0.5), 0.9, 1.5)
 PARTITION_RULE_BY_KILL_VARIANT = {
-    # Kill most nodes while some are isolated. The isolated nodes then rejoin nodes that know only what is on disk.
+    # Kill a majority or all nodes while some node is isolated. That tests whether the isolated node can safely rejoin
+    # nodes that have lost their memory, and know only what is on disk.
     "all": KILL_DURING_ISOLATION,
     "majority": KILL_DURING_ISOLATION,
-    # Kill the followers while a single link is cut. When they restart, all but one of them can reach the leader.
+    # Kill the followers while the link between the old and the new leader is cut. After the restart, the new leader can
+    # reach every follower except the old leader.
     "followers": KillDuringPartition(("leaders-apart",), (1.3, 1.6), -0.3),
 }
-# A kill may wait for a partition to begin. The wait is at most this fraction of the run's total time for faults.
+# Some kills are delayed so that they happen during a partition. The delay is at most this fraction of the period in
+# which faults are injected.
 MAX_KILL_WAIT_SHARE = 0.25
 
 FIRST_FAULT_JITTER_SECONDS = (0.0, 0.5)
-# Every schedule begins with the same faults, so a very short run would test the same thing with every seed. If the time
-# for faults is below these limits, the seed therefore chooses the last (or only) fault of each type.
+# Every schedule begins with the same faults, so very short runs would all test the same thing. To avoid that, a short
+# run picks the last fault of each type by its seed.
+#
+# These limits define "short", as the length of the period with faults. The second limit applies if only one fault of
+# the type fits.
 VARY_LAST_FAULT_BELOW_NS = 9 * SECOND
 VARY_ONLY_FAULT_BELOW_NS = 12 * SECOND
 # Node-killing faults of different types are at least this far apart, so that the cluster can elect a leader.
 GAP_BETWEEN_OUTAGES_NS = SECOND
-# These two partitions run without a gap. The first isolates the leader, and the second cuts its link to the new leader.
-# In a gap, the old leader would hear from the new one.
+# The second of these partitions starts the moment that the first ends. The first isolates the leader, and the second
+# cuts its link to the new leader. So the old leader never hears from the new one.
 BACK_TO_BACK_VARIANTS = ["isolate-leader", "leaders-apart"]
 
 
@@ -100,8 +107,8 @@ def generate_schedule(
     `fault_names` come from `--faults`, for example `kill`, `kill:leader` or `kill:cache`. At a `time_scale` of 2, all
     faults last twice as long and are twice as far apart.
 
-    The same arguments always give the same schedule. Each fault type has its own random generator, so leaving out one
-    type does not change the random choices of the others.
+    The same arguments always give the same schedule. Each fault type has its own random generator, as in FoundationDB's
+    simulator. So leaving out one type does not change the random choices of the others.
     """
     if time_scale != 1.0:
         period_ns = round((end_ns - start_ns) / time_scale)
@@ -123,8 +130,8 @@ def generate_schedule(
         faults.extend(_generate_timeline(settings, fault_type, _select_partitions(faults), outages))
     killing_types = [fault_type for fault_type in fault_types if fault_type in NODE_KILLING_TYPES]
     if not set(killing_types) <= {fault.family for fault in faults}:
-        # Several fault types kill nodes, and one of them has used up the time that another needed. Plan all of those
-        # types again, and let them take turns.
+        # Faults that kill nodes must not overlap, and one such type has left no room in the schedule for another.
+        # Schedule all of these types again, this time taking turns.
         faults = [fault for fault in faults if fault.family not in NODE_KILLING_TYPES]
         faults += _generate_outages_round_robin(settings, killing_types, _select_partitions(faults))
     return tuple(sorted(faults, key=lambda fault: (_start_time_ns(fault), fault.id)))
@@ -260,18 +267,18 @@ def _generate_timeline(
 def _last_variant_of_short_run(
     settings: _ScheduleSettings, policy: SchedulePolicy, number: int, planned_variant: str
 ) -> str | None:
-    """Chooses the last fault of a short run based on the seed, for example `kill:one` or `kill:all`.
+    """Uses the seed to choose the last fault of a short run, for example `kill:one` or `kill:all`.
 
-    Runs begin with a fixed sequence of faults, so without this all short runs would test the same ones. Returns None
-    for a long run, which has enough variety anyway.
+    Every run begins with the same faults, so short runs would otherwise all be alike. Returns None for a long run,
+    which has enough variety anyway.
     """
     seed = settings.seed
     variants = list(dict.fromkeys((*policy.opening_variants, *policy.variants, *policy.long_run_variants)))
     if number > 1 and settings.period_ns < VARY_LAST_FAULT_BELOW_NS:
         return variants[(seed + number - 2) % len(variants)]
     if number == 1 and settings.period_ns < VARY_ONLY_FAULT_BELOW_NS:
-        # The run has time for only one fault of this type. A third of the seeds hit the leader, and a third keep the
-        # planned fault. The remaining seeds cycle through all forms of the fault.
+        # The run has time for only one fault of this type. In a third of the runs it hits the leader, and in another
+        # third it stays as planned. The remaining runs try all variants in turn.
         candidates = (policy.leader_variant, planned_variant, variants[(seed // 3 + 1) % len(variants)])
         return candidates[seed % 3]
     return None
@@ -285,10 +292,10 @@ def _align_kill_with_partition(
     duration_ns: int,
     partitions: Sequence[Fault],
 ) -> tuple[int, int]:
-    """Delays a kill so that it happens during a partition that matches `rule`.
+    """Delays a kill so that it happens during a suitable partition. `rule` says which partitions are suitable.
 
-    Returns (start of this kill, earliest start of the next kill). The kill is never delayed past `latest_ns`. If no
-    partition fits, the result is `(earliest_ns, 0)`.
+    Returns (start of this kill, earliest start of the next kill). If no partition allows a start by `latest_ns`, the
+    kill is not delayed, and the second value is 0.
     """
     offset_ns = round(rng.uniform(*rule.offset_seconds) * SECOND)
     margin_ns = round(rule.partition_margin_seconds * SECOND)

@@ -4,7 +4,8 @@ In such a store, one fault often stops the whole service, as when the only cache
 hit idle nodes and test nothing. So here the faults mostly run one after another, with a pause for recovery. Only a few
 start during the previous fault.
 
-For a store of identical replicas, `schedule.py` lets faults of different types overlap freely.
+For a store of identical replicas, `schedule.py` lets faults of different types overlap freely. This module has no side
+effects.
 """
 
 from __future__ import annotations
@@ -53,9 +54,9 @@ def generate_alternating_faults(
 
 
 def _draw_variants(policies: Mapping[str, SchedulePolicy], rng: Random) -> Iterator[tuple[str, str]]:
-    """Endlessly yields the next fault to schedule, such as ("kill", "cache:one").
+    """Endlessly yields the next fault to schedule. For example, ("kill", "cache:one") kills one cache node.
 
-    The fault types take turns. Within a type, every targeted role or node is hit once before any is hit again.
+    The fault types take turns. Within a type, every targeted group of nodes is hit once before any is hit again.
     """
     if not policies:
         return

@@ -43,7 +43,8 @@ def _run_real_slowdown(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fa
         with node.suspend_temporarily() as is_serving:
             # The process state is read after the sleep, because the kernel may take a moment to stop the process.
             lifecycle.sleep_ns(stop_duration_ns)
-            # Do not count a node that a `pause` fault has stopped, because that does not show that the slowdown works.
+            # `stop_counts` is the proof that the slowdown works. So do not count a node that is stopped anyway because
+            # of a `pause` fault.
             if is_serving and node.is_up and node.runtime.is_stopped():
                 stop_counts[node.name] += 1
 

@@ -1,12 +1,12 @@
-"""Resolves the symbolic targets of a fault, such as `leader`, to nodes and links. This module is pure.
+"""Resolves the symbolic targets of a fault, such as `leader`, to nodes and links. This module has no side effects.
 
-A target is a node id, or one of `leader`, `followers`, `one`, `minority`, `majority` and `all`. Two more targets refer
-to the course of the run:
+A target is a node id, or one of `leader`, `followers`, `one`, `minority`, `majority` and `all`. Two more targets depend
+on what happens in the run:
 
-- `actor` is the node whose event triggered the fault. For a client operation, that is the node that received the first
-  request, or the node that responded.
-- `$<fault id>` stands for the nodes that an earlier fault affected. For a partition, these are the nodes with the most
-  blocked links.
+- `actor` is the node whose event started the fault. If the event is a client's request, it is the first node that the
+  client contacted. If the event is a response, it is the node that responded.
+- `$<fault id>` stands for the nodes that an earlier fault affected. For a partition, these are the nodes that lost more
+  links than any other node.
 """
 
 from __future__ import annotations
@@ -80,10 +80,9 @@ def resolve_event_dependent_targets(
 ) -> Fault | None:
     """Returns a copy of the fault with the targets `actor` and `$<fault id>` replaced by node names.
 
-    `actor` is the node whose event started the fault. If there was no such event, a random node from the fault's
-    parameter `order` is used.
-
-    `$f3` means the nodes that the fault `f3` has affected. If `f3` has not affected any node yet, the result is None.
+    - `actor` is the node whose event started the fault. Without such an event, it is the first node of the fault's
+      shuffled node list.
+    - `$f3` means the nodes that the fault `f3` has affected. If there are none yet, the result is None.
     """
     targets: list[str] = []
     for target in fault.targets:
@@ -105,8 +104,8 @@ def resolve_event_dependent_targets(
 def affected_nodes(resolved_targets: Mapping[str, Any]) -> tuple[str, ...]:
     """Returns the nodes that a fault affected.
 
-    A network fault may name only links. The result is then the nodes at which most of those links start or end. If all
-    links of n1 are blocked, for example, it is n1 alone.
+    For a network fault that names only links, these are the nodes with the highest number of affected links. For
+    example, if all links of n1 are blocked, the result is n1 alone.
     """
     if nodes := resolved_targets.get("nodes"):
         return tuple(nodes)

@@ -103,8 +103,8 @@ class FaultLifecycle:
     ) -> Result | None:
         """Calls `attempt` until it returns something other than None, and returns that result.
 
-        Returns None if there is still no result `grace_seconds` after the fault was asked to heal. The grace period,
-        `EFFECT_GRACE_SECONDS` by default, is needed because another fault may be keeping the target nodes down.
+        Gives up and returns None `grace_seconds` after the fault is due to end. The default is `EFFECT_GRACE_SECONDS`.
+        The extra time helps if attempts have failed only because another fault kept the target nodes down.
         """
         if grace_seconds is None:
             grace_seconds = EFFECT_GRACE_SECONDS

@@ -6,6 +6,8 @@ Some bugs need such exact timing. Triggers also let a schedule work on clusters 
 The event may not occur in time. A fault that was waiting to start is then skipped, and a fault that was waiting to end
 is ended anyway. Both cases are reported as "not reached".
 
+`schedule.json` stores the triggers, and `faults.jsonl` records which nodes each fault really hit.
+
 This module has no side effects. All times are nanoseconds from the start of the run.
 """
 
@@ -27,7 +29,7 @@ from splitbrain.harness.faults.targets import affected_nodes, resolve_event_depe
 from splitbrain.harness.util.units import MILLISECOND, NEVER_NS, SECOND
 
 CLIENT_EVENT_KINDS = frozenset({"op-invoked", "op-ok"})
-# A fault can wait for this event to end relative to its own start, as in "end 200 ms after this fault was injected".
+# This event occurs when a fault is injected. It allows an end time such as "200 ms after this fault's own start".
 OWN_START_EVENT = FaultPhase.INSTALLED.value
 # A trigger can wait for another fault to reach one of these phases, as in `f3:healed`.
 TRIGGERING_FAULT_PHASES = frozenset({FaultPhase.INSTALLED.value, FaultPhase.HEALED.value})
@@ -57,7 +59,7 @@ class EndFault(msgspec.Struct, frozen=True):
 
 
 class MissedFault(msgspec.Struct, frozen=True):
-    """Tells the main loop that a fault has missed its start, or has waited in vain for the event that should end it."""
+    """Tells the main loop that a fault could not start in time, or that the event meant to end it never came."""
 
     fault_id: str
     reason: str
@@ -124,9 +126,10 @@ class FaultScheduler:
         return frozenset(kind for kind in self._counted_kinds - CLIENT_EVENT_KINDS if ":" not in kind)
 
     def record_event(self, kind: str, node: str, at_ns: int) -> None:
-        """Counts an event, and fires the triggers that were waiting for it.
+        """Counts an event, and schedules the start or end of any fault that was waiting for it.
 
-        For a client's event, `node` is the node that receives the request or that has responded.
+        `node` is where the event happened. For a client's request or response, that is the node that the client talks
+        to.
         """
         if kind not in self._counted_kinds:
             return
@@ -191,7 +194,7 @@ class FaultScheduler:
         return self._planned_end_ns_by_fault.get(fault.id, NEVER_NS) <= now_ns
 
     def prolong_fault(self, fault: Fault, until_ns: int) -> None:
-        """Keeps a fault active although its end was due, and schedules a new end."""
+        """Extends a fault that was about to end, so that it lasts until `until_ns`."""
         self.active_faults[fault.id] = fault
         self._sequencer.record_prolonged_fault(fault)
         self._schedule_end(until_ns, fault.id)
@@ -235,7 +238,8 @@ class FaultScheduler:
     def _fire_trigger(self, pending: _PendingTrigger, event: TriggerEvent) -> None:
         due_ns = event.at + pending.trigger.after
         if event.at > pending.deadline_ns or (due_ns >= self._faults_end_ns and not pending.is_end_trigger):
-            # The event came too late, so ignore it. `_expire_trigger` later reports that the fault was missed.
+            # Ignore the event if the fault has stopped waiting for it, or could no longer start before the time for
+            # faults is over. `_expire_trigger` later reports that the event did not come in time.
             return
         pending.has_fired = True
         if pending.is_end_trigger:
@@ -258,8 +262,8 @@ class FaultScheduler:
         if bound_fault is None:
             return MissedFault(fault.id, f"{', '.join(fault.targets)} refers to a fault that has affected no node yet")
         delay_ns = 0 if trigger_event else self._sequencer.delay_ns_by_type[fault.family]
-        # A multi-step fault such as `crash` has no fixed duration. So it may run as long as it can start in time, while
-        # other faults must also end in time.
+        # Skip a postponed fault if it would end after the time for faults is over. A multi-step fault such as `crash`
+        # has no fixed end, so only its start is checked.
         last_planned_time = fault.at if FAULT_TYPES[fault.family].exclusive else fault.until
         if delay_ns and isinstance(last_planned_time, int) and last_planned_time + delay_ns > self._faults_end_ns:
             return MissedFault(fault.id, NO_TIME_LEFT)

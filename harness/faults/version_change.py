@@ -50,7 +50,7 @@ def _check_other_build_exists(ctx: FaultContext) -> None:
 
 
 def _should_run_other_build(kind: str, *, runs_other_build: bool) -> bool:
-    """Returns whether a fault of this kind switches a node to the other build, as opposed to the primary one."""
+    """Returns True if the node should switch to the store version from `--other-build`, or False for the main one."""
     if kind == "mixed":
         return not runs_other_build
     return kind == "upgrade"

@@ -83,7 +83,10 @@ class Network(Protocol):
 
 @runtime_checkable
 class LossyNetwork(Network, Protocol):
-    """Extends `Network` with more faults, such as dropping responses and resetting connections."""
+    """Extends `Network` with more faults, such as dropping responses and resetting connections.
+
+    If a response is dropped, the operation takes effect without its client knowing.
+    """
 
     def drop_responses(self, pairs: Collection[AddressPair], allowed_packets: int) -> None:
         """Starts to drop the TCP data between these address pairs, so that clients get no responses.
@@ -101,7 +104,10 @@ class LossyNetwork(Network, Protocol):
         ...
 
     def reset_connections(self, pairs: Collection[AddressPair]) -> int:
-        """Resets all TCP connections of these pairs as if the source process had been killed. Returns their number."""
+        """Resets all TCP connections between the given addresses, as if the source process had been killed.
+
+        Returns the number of connections that were reset.
+        """
         ...
 
     def send_probe_burst(

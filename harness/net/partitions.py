@@ -79,9 +79,10 @@ class PartitionTracker:
             self._fault_counts.update(pairs)
 
     def heal_partition(self, pairs: Sequence[AddressPair]) -> None:
-        """Ends one fault's partition, and unblocks the pairs that no other fault blocks. Raises `HostError`.
+        """Ends one fault's partition. A link stays blocked if another fault blocks it too.
 
-        Pairs that are not blocked, because `install_partition` failed, are ignored.
+        It is safe to call this after `install_partition` has failed, because links that are not blocked are ignored.
+        Raises `HostError` if the links cannot be unblocked.
         """
         with self._lock:
             blocked_pairs = [pair for pair in pairs if self._fault_counts[pair]]
@@ -94,9 +95,10 @@ class PartitionTracker:
             return [pair for pair in pairs if not self._fault_counts[pair]]
 
     def check_partition_support(self) -> str | None:
-        """Briefly partitions two nodes. Returns None if that works, and otherwise an error message.
+        """Tests partitions by briefly blocking one link. Returns None if that works.
 
-        Raises `HostError`. No partition remains after such an error, unless healing is what failed.
+        Returns an error message if packets pass during the partition, or do not pass afterwards. Raises `HostError` if
+        a network call fails. The test partition is removed even then, unless its removal is the call that failed.
         """
         source, target, *_ = self.node_addresses.values()
         pair = (source, target)

@@ -186,8 +186,8 @@ class ClusterNode:
     def claim_unexpected_exit(self) -> bool:
         """Checks whether the node has exited, and marks it as down if so. Returns True if no fault explains the exit.
 
-        Both checks happen under one lock. Otherwise a fault that caused the exit could end between them, and the exit
-        would wrongly count as unexpected.
+        The lock is held while noticing the exit and while looking for a fault that explains it. Otherwise that fault
+        could end in between (see `forbid_exit`), and the exit would wrongly count as unexpected.
         """
         with self._lock:
             if self.is_down or self.runtime.exit_status() is None:
@@ -227,7 +227,8 @@ class ClusterNode:
     def repair_files(self) -> None:
         """Undoes the damage that faults have done to the files of a node that is down, as far as that is possible."""
         while self.file_repairs:
-            # Ignore a failed repair. The final checks already allow for this node having damaged files.
+            # If a damaged file cannot be restored, leave it. The analysis of the run already expects this node to be
+            # damaged.
             with suppress(OSError):
                 self.file_repairs.pop()()
 

@@ -33,9 +33,10 @@ UPDATES_PER_SAMPLE = 2
 # Polling faster would slow the node down, because the disk daemon handles both the polls and the node's system calls.
 TRAP_POLL_SECONDS = 0.005
 
-# If a restarted node makes a file system call after a long silence, it is assumed to be starting an election. This is
-# the length of that silence, as a fraction of the time that replacing a leader takes. It must be longer than any pause
-# during startup, but shorter than an election timeout.
+# A restarted node is assumed to start an election when it makes a file system call after being idle for a while. The
+# idle time must exceed any pause during startup, but be shorter than an election timeout.
+#
+# It is given as a fraction of the duration of a leader failover.
 IDLE_SHARE = 1 / 5
 # A disk is stalled for this fraction of the time that the cluster needs to replace a leader. The stall then lasts
 # several heartbeats, but less than an election timeout.
@@ -46,7 +47,10 @@ class SyncBlocker:
     """Freezes a node's disk: blocks the next file system call that matches `trap`, and all calls after it."""
 
     def __init__(self, script: Script, node: str, trap: TrapSpec) -> None:
-        """Starts to watch the node's system calls. Replaces any earlier trap atomically, so that no call is missed."""
+        """Starts to watch the node's system calls. `trap` says which call to block.
+
+        Any earlier rule for blocking calls is replaced atomically, so that no call slips through.
+        """
         self.node = node
         self.blocked_point: str | None = None
         self._script, self._trap = script, trap
@@ -91,8 +95,8 @@ class CampaignBlocker(SyncBlocker):
     def is_node_blocked(self) -> bool:
         """Returns whether the restarted node has begun an election, and is now blocked in a file system call.
 
-        Until then, the node is blocked at each of its file system calls, and calling this method releases it. So
-        callers must poll often, or the node starts very slowly.
+        This method also drives the node's startup. The node stops at every file system call, and continues only when
+        this method is called. So callers must poll often, or the node starts very slowly.
         """
         if not self._is_campaigning and super().is_node_blocked():
             idle_seconds = self._script.elapsed_seconds - self._last_call_seconds
@@ -105,7 +109,10 @@ class CampaignBlocker(SyncBlocker):
 
 
 async def wait_until_started(script: Script, nodes: Sequence[str], blockers: Sequence[CampaignBlocker]) -> None:
-    """Waits until the nodes serve. Meanwhile polls the blockers, which would otherwise keep a node from starting."""
+    """Waits until the nodes accept connections.
+
+    Each of `blockers` stops a node at every file system call until it is polled. So they are polled during the wait.
+    """
 
     def poll_blockers_and_check_serving() -> bool:
         for blocker in blockers:
@@ -117,7 +124,10 @@ async def wait_until_started(script: Script, nodes: Sequence[str], blockers: Seq
 
 
 async def identify_log_fsync(script: Script) -> TrapSpec:
-    """Observes a few updates, and returns a trap for the sync that accompanies most of them, or else for any sync."""
+    """Finds out which sync call writes the store's log, and returns a rule (`TrapSpec`) for blocking that call.
+
+    It watches a few updates, and picks the sync that occurs most often. If it sees none, the rule blocks any sync.
+    """
     disks = get_real_cluster_controls(script).ctx.disks
     counts: Counter[str] = Counter()
     try:
@@ -140,8 +150,8 @@ async def wait_until_all_blocked(script: Script, blockers: Sequence[SyncBlocker]
     """Waits until every blocker has blocked its node, and returns whether that happened in time."""
 
     def are_all_nodes_blocked() -> bool:
-        # `is_node_blocked` must be called for every node, because it also lets a starting node continue. `all()` would
-        # stop at the first False, so `sum` is used.
+        # A starting node stops at each file system call until `is_node_blocked` releases it. So call that method for
+        # every node. `all()` would stop at the first False, so `sum` is used.
         return sum(blocker.is_node_blocked() for blocker in blockers) == len(blockers)
 
     if not await script.wait_until(are_all_nodes_blocked, timeout_seconds, TRAP_POLL_SECONDS):
@@ -152,10 +162,10 @@ async def wait_until_all_blocked(script: Script, blockers: Sequence[SyncBlocker]
 
 
 async def cut_power_during_sync(script: Script, nodes: Sequence[str]) -> ActiveInjection:
-    """Cuts the nodes' power while they are blocked in the sync of several updates, which they may have acknowledged.
+    """Cuts the nodes' power in the middle of syncing several updates, which they may have acknowledged already.
 
-    A node with a single event loop accepts no updates while it is blocked. So one sync is blocked for a batch of
-    updates to queue up, and the power is cut during the next sync.
+    A node with a single event loop accepts no updates while its sync is blocked. So this takes two syncs. Blocking the
+    first makes updates queue up. The second sync contains those updates, and the power is cut while it is blocked.
     """
     stall_seconds = STALL_SHARE * script.failover_seconds
     blockers = [SyncBlocker(script, node, ANY_SYNC) for node in nodes]
@@ -172,10 +182,12 @@ async def cut_power_during_sync(script: Script, nodes: Sequence[str]) -> ActiveI
 
 
 async def release_syncs_one_by_one_until_elected(script: Script, blockers: Sequence[SyncBlocker]) -> SyncBlocker:
-    """Releases one sync at a time until one of the nodes is elected, and returns the blocker of that node.
+    """Lets blocked syncs finish one at a time, until a node wins the election. Returns the winner's `SyncBlocker`.
 
-    At that point, no node has synced an entry of the new term. A voter that responds before its vote is durable is
-    even still blocked in the sync of that vote. Raises `NoLeaderError`.
+    At that point, no node has synced an entry of the new term. If a buggy voter responds before syncing its vote, that
+    vote is not on disk yet either.
+
+    Raises `NoLeaderError` if no node wins in time.
     """
     blocker_by_node = {blocker.node: blocker for blocker in blockers}
     release_queue: list[SyncBlocker] = []

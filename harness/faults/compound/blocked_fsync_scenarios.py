@@ -1,7 +1,7 @@
-"""Defines compound faults that block or fail syncs, in order to reach states that normally last only a millisecond.
+"""Defines multi-step faults that block or fail syncs, to reach states that normally last only a millisecond.
 
-To a node, a blocked sync is just a slow disk, which a correct store must survive like the kills, power cuts and
-partitions around it. So these faults are fair even if the cluster does not behave as a script expects.
+To a node, a blocked sync is just a slow disk. The other steps are kills, power cuts and partitions. A correct store
+must survive all of these in any order. So these faults cause no false alarms, even if a step does not go as planned.
 """
 
 from __future__ import annotations
@@ -29,8 +29,8 @@ from splitbrain.harness.faults.compound.restart_scenarios import cut_power_of_fo
 from splitbrain.harness.faults.compound.run_on_real_nodes import RealControls, get_real_cluster_controls
 from splitbrain.harness.faults.compound.scenario_scripting_api import Script, ScriptAbortedError
 
-# A cut-off leader gets this long to append entries that it cannot commit. The value is a fraction of the time that
-# replacing a leader takes, and amounts to just under one election timeout.
+# A cut-off leader gets just under one election timeout to append entries that it cannot commit. That time is given as a
+# fraction of the duration of a leader failover.
 TAIL_SHARE = 0.4
 
 ELECTION_FAULT_TYPES = frozenset({"partition", "kill", "pause", "power", "stall"})
@@ -46,10 +46,10 @@ def _split_voters(script: Script, *candidates: str) -> tuple[list[str], list[str
 
 
 async def request_votes_twice_in_one_term(script: Script) -> None:
-    """Asks the same voters twice in one term, with a power cut in between.
+    """Tests whether nodes remember their votes after a power cut.
 
-    If they have forgotten their votes, or have responded before the votes were durable, the term has two leaders, and
-    both then serve clients.
+    Some nodes vote for one candidate, and then lose power. After they restart, a second candidate asks for their votes
+    in the same term. If the first votes were not on disk, the term gets two leaders, and both serve clients.
     """
     rival = await script.wait_for_stable_leader()
     favorite = script.other_nodes(rival)[0]
@@ -57,10 +57,11 @@ async def request_votes_twice_in_one_term(script: Script) -> None:
     script.controls.prepare_power_cut(voters)
     log_sync = await identify_log_fsync(script)
 
-    # Set up two candidates that will campaign in the same term:
-    # 1. Kill the voters, so that their logs fall behind and they can later vote for either candidate.
-    # 2. Stop each candidate just before it requests votes, by blocking the sync of its vote for itself.
-    # A store with pre-vote does not get as far as that sync, but waits for the killed voters instead.
+    # Set up two candidates that will campaign in the same term. First kill the nodes that will vote later. Their logs
+    # fall behind, so they can vote for either candidate.
+    #
+    # Then hold each candidate back by blocking the sync of its vote for itself. With pre-vote, a candidate is held back
+    # anyway, because the killed nodes do not respond.
     outage = script.kill(*voters)
     await script.wait_for_updates(2, script.failover_seconds)
     rival_outage = script.kill(rival)
@@ -74,8 +75,8 @@ async def request_votes_twice_in_one_term(script: Script) -> None:
     script.undo(outage)
     await wait_until_started(script, voters, campaigns)
 
-    # `favorite` must win this election. Block only its log syncs, because blocking all of its syncs could make the
-    # election time out.
+    # Run the election one sync at a time, so that the power can be cut right after the votes. On the intended winner,
+    # block only the log syncs. Blocking all of its syncs could make its election time out.
     voter_blockers = [SyncBlocker(script, node, ANY_SYNC) for node in voters]
     favorite_blocker = SyncBlocker(script, favorite, log_sync)
     if (
@@ -85,7 +86,7 @@ async def request_votes_twice_in_one_term(script: Script) -> None:
         raise ScriptAbortedError
     term = script.controls.leader_term(favorite)
     outage = script.cut_power(*voters)
-    # Isolate the new leader. Voters that hear its heartbeats would refuse to vote for the second candidate.
+    # Isolate the winner of the election. Nodes that hear its heartbeats would refuse to vote again for its rival.
     favorite_isolation = script.isolate(favorite)
     script.undo(*(blocker.active_injection for blocker in voter_blockers), rival_isolation, outage)
     await script.wait_until_serving(voters)
@@ -96,7 +97,8 @@ async def request_votes_twice_in_one_term(script: Script) -> None:
 
     await script.wait_for_updates()
     script.undo(favorite_isolation)
-    # A buggy store now has two leaders in one term. The sleep lets the one that was isolated reconnect to the voters.
+    # A buggy store now has two leaders in one term. The first leader's isolation has just ended, so give it time to
+    # reconnect to the other nodes.
     await script.sleep(STALL_SHARE * script.failover_seconds)
     script.undo_all()
     await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS)
@@ -124,9 +126,10 @@ async def reenact_raft_figure_8(script: Script) -> None:
     outages = (script.kill(first), script.cut_power(*voters))
     script.undo(*(blocker.active_injection for blocker in blockers), isolation, *outages)
 
-    # Figure 8 (c) of the Raft paper: the first leader is reelected, and must replicate only its old-term entries. Its
-    # log syncs are blocked, so that it cannot add an entry of the new term to those messages.
-    # The voters will lose power a second time, so start to track their syncs again.
+    # Figure 8 (c) of the Raft paper: the first leader is reelected, and replicates entries from its old term. Its log
+    # syncs are blocked, so that it cannot send an entry of the new term along with them.
+    #
+    # The voters will lose power again, and each power cut must be prepared separately.
     script.controls.prepare_power_cut(voters)
     await script.wait_until_serving([first, *voters])
     first_blocker, *voter_blockers = [SyncBlocker(script, node, log_sync) for node in (first, *voters)]
@@ -138,8 +141,8 @@ async def reenact_raft_figure_8(script: Script) -> None:
     for blocker in voter_blockers:
         blocker.advance_to_next_call()
     await wait_until_all_blocked(script, voter_blockers, STALL_SHARE * script.failover_seconds)
-    # A majority now stores the old-term entries, but Raft forbids committing them for that reason alone. The sleep
-    # gives a buggy leader time to commit and apply the entries anyway.
+    # A majority now stores entries from an earlier term. Raft does not let a leader commit those just by counting
+    # replicas. The sleep gives a buggy leader time to do so anyway.
     await script.sleep(STALL_SHARE / 2 * script.failover_seconds)
 
     # In figure 8 (d) of the Raft paper, the second leader returns and overwrites entries that a majority had stored.
@@ -148,7 +151,8 @@ async def reenact_raft_figure_8(script: Script) -> None:
     script.undo(*(blocker.active_injection for blocker in voter_blockers), outage, second_outage)
     await script.wait_until_serving([second, *voters])
     if await script.wait_for_leader(script.other_nodes(first)) != second:
-        # Another node has won the election, so `second` cannot overwrite any entries. There is nothing left to test.
+        # The node with the conflicting log has lost the election, because the voters have a newer entry. So no entries
+        # can be overwritten, and there is nothing left to test.
         return
     await script.wait_for_updates()
     script.undo(pause, *bystander_outages)
@@ -157,23 +161,28 @@ async def reenact_raft_figure_8(script: Script) -> None:
 
 
 async def send_commit_index_before_log_repair(script: Script) -> None:
-    """Lets a node with uncommitted entries learn the new commit index before it gets the entries that replace them."""
+    """Tests whether a node wrongly commits stale entries when it learns a new commit index.
+
+    An old leader returns with uncommitted entries. It learns the new commit index before its log has been repaired.
+    """
     old_leader = await script.wait_for_stable_leader()
     # The leader can receive but not send. It keeps appending the updates that reach it, but can never commit them.
     outgoing_block = script.block_outgoing(old_leader)
     await script.sleep(TAIL_SHARE * script.failover_seconds)
-    # The old leader is killed to preserve its uncommitted entries, and to keep it from starting an election.
+    # Kill the old leader. While it is down, nothing can overwrite its uncommitted entries, and it cannot start an
+    # election.
     outage = script.kill(old_leader)
     leader = await script.wait_for_leader(script.other_nodes(old_leader))
-    # Wait for just one update, so that the commit index moves only a little. It should land on an index at which the
-    # old leader has a different, uncommitted entry.
+    # Wait for just one update, so that the commit index moves only a little. The commit index then points at one of the
+    # old leader's stale entries, which a buggy node would commit.
     await script.wait_for_updates(1)
     blocker = SyncBlocker(script, leader, ANY_SYNC)
     script.undo(outgoing_block)
     await blocker.wait_until_blocked(script.failover_seconds)
-    # Isolate a minority, so that the new leader cannot commit without the old leader. A buggy old leader commits its
-    # stale entries and then rejects the new ones, so the cluster stops committing. Without new commits, no snapshot can
-    # overwrite the old leader's wrong data before clients read it.
+    # Make every commit depend on the old leader, by isolating a minority. The new leader keeps its majority.
+    #
+    # This keeps a bug visible. If the old leader commits its stale entries, it rejects the new ones, and commits stop.
+    # So no new snapshot overwrites its wrong data before clients read it.
     script.isolate(*script.largest_minority(leader, old_leader))
     script.undo(outage)
     await script.wait_until_serving([old_leader])
@@ -190,10 +199,11 @@ async def _expose_state_as_leader(script: Script, node: str) -> None:
 
 
 async def cut_leader_power_during_sync(script: Script) -> None:
-    """Exposes leaders that count their own copy of an entry before it is durable."""
+    """Finds leaders that count themselves toward a majority before they have synced the entry."""
     leader = await script.wait_for_stable_leader()
     script.controls.prepare_power_cut([leader])
-    # A minority must miss some entries. It is killed, because after a mere partition TCP would still deliver them.
+    # A minority must miss some entries, so that their commit depends on the leader's own copy. Those nodes are killed
+    # rather than partitioned, because TCP would deliver the entries after a partition.
     lagging_nodes = script.largest_minority(leader)
     absence = script.kill(*lagging_nodes)
     outage = await cut_power_during_sync(script, [leader])
@@ -206,7 +216,10 @@ async def cut_leader_power_during_sync(script: Script) -> None:
 
 
 async def fail_all_disks_then_cut_power(script: Script) -> None:
-    """Fails the syncs of all nodes and then cuts their power. An update that is acknowledged meanwhile is lost."""
+    """Makes all syncs fail on all nodes, and then cuts their power.
+
+    A buggy store acknowledges updates despite the failed syncs. The power cut then loses those updates.
+    """
     script.controls.prepare_power_cut(script.nodes)
     await script.wait_for_updates()
     injection = fail_syncs(

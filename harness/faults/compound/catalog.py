@@ -42,9 +42,9 @@ MAX_SEED = 2**31
 
 
 def list_supported_compound_faults(excluded_types: Collection[str], *, node_count: int, has_leader: bool) -> list[str]:
-    """Returns the names, such as `compound:handover`, of the default compound faults that this cluster can run.
+    """Returns the default multi-step (compound) faults that this cluster can run, such as `compound:handover`.
 
-    A compound fault is left out if it involves one of `excluded_types`, such as `kill`.
+    A fault is left out if one of its steps uses one of `excluded_types`, such as `kill`.
     """
     if COMPOUND.name in excluded_types:
         return []
@@ -58,9 +58,10 @@ def list_supported_compound_faults(excluded_types: Collection[str], *, node_coun
 def expand_to_possible_compound_faults(
     names: Sequence[str], excluded_types: Collection[str], *, node_count: int, has_leader: bool
 ) -> tuple[str, ...]:
-    """Replaces the name `compound` in a fault list with the specific compound faults that this cluster can run.
+    """Narrows down the name `compound` in a fault list, if this cluster can run only some multi-step faults.
 
-    The list is returned unchanged if the cluster can run all default compound faults, or none of them.
+    The name is then replaced with the possible faults, such as `compound:handover`. If all or none of them are
+    possible, the list is returned unchanged.
     """
     kinds = list_supported_compound_faults(excluded_types, node_count=node_count, has_leader=has_leader)
     if COMPOUND.name not in names or len(kinds) in {0, len(DEFAULT_COMPOUND_FAULTS)}:
@@ -75,7 +76,7 @@ def expand_to_possible_compound_faults(
 
 
 def compound_faults_needing_leader(names: Collection[str]) -> list[str]:
-    """Returns those fault names that request a compound fault which works only if the store has a leader."""
+    """Returns the multi-step faults in `names` that need a leader, such as `compound:handover`."""
     candidates = (f"{COMPOUND.name}:{name}" for name, compound in COMPOUND_FAULTS.items() if compound.needs_leader)
     return [name for name in candidates if name in names]
 

@@ -9,7 +9,7 @@ from splitbrain.harness.faults.compound.scenario_scripting_api import Script
 
 ScriptFunction = Callable[[Script], Coroutine[float, None, None]]
 
-# A compound fault needs this many nodes, because a smaller cluster has no majority when one node is down.
+# Multi-step (compound) faults need this many nodes. A smaller cluster has no majority when one node is down.
 MIN_NODES = 3
 
 

@@ -52,7 +52,7 @@ class ClusterControls(Protocol):
     def hold_messages(self, edges: Sequence[Edge], window_seconds: float | None) -> Injection:
         """Holds back the messages on these links, and delivers them when the fault is undone.
 
-        If `window_seconds` is given, only messages from the first that many seconds are kept. Later messages are
+        With `window_seconds=0.1`, for example, only the messages of the next 0.1 s are kept. Later messages are
         dropped, if the network supports that.
         """
         ...
@@ -68,9 +68,9 @@ class ClusterControls(Protocol):
     def kill_nodes(self, nodes: Sequence[str]) -> Injection: ...
 
     def prepare_power_cut(self, nodes: Sequence[str]) -> None:
-        """Starts to record precisely which data these nodes have synced.
+        """Starts to record precisely which data these nodes have synced. Call this before `cut_power`.
 
-        Call this before `cut_power`. Otherwise the most recent unsynced writes may survive the power cut.
+        Without this record, a power cut cannot tell whether the latest writes were synced, so they may survive.
         """
         ...
 

@@ -13,8 +13,8 @@ from splitbrain.harness.faults.compound.scenario_scripting_api import (
 HANDOVER_ROUNDS = 3
 # The script tries this many times to get a lagging follower elected, since any node may happen to campaign first.
 LAGGING_ROUNDS = 2
-# A fault waits for this many updates that a buggy store may lose. With that many, a later read almost certainly notices
-# a loss.
+# To expose lost updates, a scenario lets this many updates happen. If a store loses that many, a later read almost
+# certainly notices.
 UPDATES_TO_EXPOSE_LOSS = 10
 
 
@@ -43,13 +43,15 @@ async def reelect_deposed_leader(script: Script) -> None:
     delay = await script.delay_responses(old_leader, step_count=3)
     lost_requests = script.block_outgoing(old_leader)
     await script.sleep(2 * DELAY_STEP_SHARE * script.failover_seconds)
-    # Now drop all messages to the cut-off leader, so that it never learns that its latest entries were replicated.
+    # So far only the leader's outgoing messages were blocked. Now drop its incoming messages too, so that it never
+    # learns that its latest entries were replicated.
     lost_responses = script.block_incoming(old_leader)
     isolation = script.isolate(old_leader)
     script.undo(delay)
     await script.sleep(2 * DELAY_STEP_SHARE * script.failover_seconds)
     script.undo(lost_requests, lost_responses)
-    # Slow links delay the repair of the old leader's log, so it gets heartbeats while it still has conflicting entries.
+    # Slow down the links to the old leader, so that repairing its log takes longer. That tests how the old leader
+    # handles heartbeats while it still has conflicting entries.
     slow_link = script.delay_messages(script.edges_to(old_leader), SLOW_LINK_SHARE * script.failover_seconds)
     # Let the new leader commit only a few entries, so that the old leader's log remains the longer one. A buggy voter
     # that compares only log lengths would then vote for the old leader.
@@ -82,15 +84,15 @@ async def favor_lagging_follower_in_election(script: Script) -> None:
 async def deliver_stale_connection_after_failover(script: Script) -> None:
     """Stalls one connection from the leader to a follower, and delivers its old requests much later.
 
-    This finds followers that let an old request undo entries that they have acknowledged in the meantime.
+    A buggy follower then obeys an old request, and deletes newer entries that it has already acknowledged.
     """
     leader = await script.wait_for_stable_leader()
     lagging_nodes = script.largest_minority(leader)
     follower, *other_followers = script.other_nodes(leader, *lagging_nodes)
     held_connection = script.hold_connection(leader, follower)
     await script.wait_for_updates()
-    # Isolate a minority, so that every commit needs `follower`. One of the leader's connections to `follower` is
-    # stalled, so updates succeed only if the leader uses another connection.
+    # Make `follower` acknowledge newer entries: with a minority isolated, every commit needs it. This works only if the
+    # leader bypasses the stalled connection and uses another one.
     lag = script.isolate(*lagging_nodes)
     await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS, timeout_seconds=1.5 * script.failover_seconds)
     script.pause(leader)
@@ -102,7 +104,10 @@ async def deliver_stale_connection_after_failover(script: Script) -> None:
 
 
 async def stall_and_release_links_in_random_order(script: Script) -> None:
-    """Reorders messages across links and passes through many asymmetric partitions, as FoundationDB's tests do."""
+    """Stalls the links one by one and then releases them in random order, as FoundationDB's tests do.
+
+    This reorders messages across links, and creates many different asymmetric partitions.
+    """
     await script.wait_for_stable_leader()
     edges = script.all_edges()
     script.rng.shuffle(edges)

@@ -106,8 +106,8 @@ class SimulatedControls:
         )
         active = SimulatedFault(fault, tuple(nodes), [ctx.network.peers[source][target] for source, target in edges])
         fault_type.simulated.inject(ctx, active)
-        # In the simulator, only `heal` tells whether a fault took effect. So the function that verifies the fault and
-        # the function that undoes it must both call `heal`. The cache makes sure that it runs only once.
+        # In the simulator, a fault reports whether it took effect only when it is healed. So both verifying and undoing
+        # the fault must call `heal`. `functools.cache` makes the second call reuse the first result.
         heal_once = cache(lambda: fault_type.simulated.heal(ctx, active))
         return Injection(fault_type.name, heal_once, lambda: any(heal_once().values()) or None)
 
@@ -135,7 +135,10 @@ def _resume_script(ctx: SimulatedFaultContext, active_fault: SimulatedFault) -> 
 
 
 def end_simulated_compound_fault(_ctx: SimulatedFaultContext, active_fault: SimulatedFault) -> Evidence:
-    """Stops the script and undoes its remaining faults. If they took effect, returns the script's steps as evidence."""
+    """Stops a multi-step fault, and undoes whatever it has left active.
+
+    Returns the list of its steps if the fault took effect, and otherwise an empty dict.
+    """
     active_fault.is_healed = True
     active_fault.saved_state["coroutine"].close()
     script: Script = active_fault.saved_state["script"]

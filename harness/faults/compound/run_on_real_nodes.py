@@ -74,7 +74,8 @@ class RealControls:
 
     def hold_connection(self, edge: Edge) -> Injection:
         undo = self._impair_links(self._edges_to_node_addresses([edge]), {"held_connection": 1.0})
-        # This fault cannot be verified with a test packet, because the packet would not use the stalled connection.
+        # There is no check that the stall works. Only one of the store's own connections is stalled, so a test packet
+        # would get through.
         return Injection("held connection", undo, lambda: None)
 
     def delay_messages(self, edges: Sequence[Edge], seconds: float) -> Injection:
@@ -112,7 +113,7 @@ class RealControls:
         map_in_threads(self.ctx.disks.prepare_power_cut, nodes)
 
     def cancel_power_cuts(self) -> None:
-        """Stops tracking the syncs of nodes that were prepared for a power cut, because tracking slows syncs down."""
+        """Undoes `prepare_power_cut`, which copies files at every sync and so slows the nodes down."""
         for node in sorted(self._prepared_for_power_cut):
             self.ctx.disks.cancel_power_cut(node)
 
@@ -220,7 +221,7 @@ def run_real_compound_fault(compound: CompoundFault, lifecycle: FaultLifecycle, 
         reason = "the cluster did not reach the state that the compound fault needs"
         lifecycle.report_phase(FaultPhase.NOT_REACHED, reason=reason, steps=script.steps)
         return
-    # The script has affected the cluster, so report a result even if the script did not run to its end.
+    # Some steps of the fault have hit the cluster. So report whether they took effect, even if later steps never ran.
     phase = FaultPhase.TOOK_EFFECT if all(script.verified.values()) else FaultPhase.NO_EFFECT
     lifecycle.report_phase(phase, effective=script.verified, completed=ran_to_end and bool(script.verified))
     wait_until_nodes_serve_again(lifecycle, list(ctx.nodes.values()), steps=script.steps)
@@ -253,7 +254,10 @@ def _compound_unsupported_reason(compound: CompoundFault, controls: RealControls
 
 
 def _run_script_in_real_time(compound: CompoundFault, script: Script, lifecycle: FaultLifecycle) -> bool:
-    """Runs the script until it ends, aborts, takes too long, or the load is over. Returns whether it ran to its end."""
+    """Runs the steps of a multi-step fault, and returns whether all of them ran.
+
+    It stops early if the fault aborts, if it takes too long, or if the clients have finished.
+    """
     with closing(compound.run(script)) as coroutine, suppress(ScriptAbortedError):
         while script.elapsed_seconds < MAX_SCRIPT_SECONDS * lifecycle.time_scale:
             try:

@@ -139,7 +139,10 @@ class Script:
     async def wait_until(
         self, condition: Callable[[], object], timeout_seconds: float, poll_seconds: float = POLL_SECONDS
     ) -> bool:
-        """Polls until the condition holds, and returns whether it does. The timeout is not scaled."""
+        """Polls until the condition holds, and returns whether it does.
+
+        The timeout is used as given. It is not multiplied by `time_scale` for slow stores.
+        """
         deadline = self.controls.now_seconds() + timeout_seconds
         while not condition():
             if self.controls.now_seconds() >= deadline:
@@ -148,7 +151,10 @@ class Script:
         return True
 
     async def _wait_for_progress(self, condition: Callable[[], bool], timeout_seconds: float) -> bool:
-        """Waits for a condition on acknowledged updates or serving nodes, and returns whether it holds."""
+        """Waits until the condition holds, and returns False after a timeout.
+
+        The condition may depend only on how many updates were acknowledged, and on which nodes are serving.
+        """
         controls = self.controls
         deadline = controls.now_seconds() + timeout_seconds
 
@@ -219,7 +225,10 @@ class Script:
         return leader
 
     async def wait_for_successor(self, *absent: str) -> str:
-        """Waits for a leader among the other nodes, right after a fault on the last leader. Raises `NoLeaderError`."""
+        """Waits for a new leader after a fault has hit the old one. Raises `NoLeaderError` after a timeout.
+
+        The nodes in `absent` are not considered.
+        """
         # Leaders that were seen before are ignored, because a deposed leader may return and still claim to lead.
         self._obsolete_claims |= self._claims
         start_seconds = self.controls.now_seconds()
@@ -307,7 +316,7 @@ class Script:
     def slow_down_links(self) -> ActiveInjection:
         """Delays each round trip between nodes by about one heartbeat interval, which slows down replication.
 
-        A longer delay would often make elections end in split votes.
+        The delay is kept this short because longer delays often cause split votes.
         """
         seconds = SLOW_LINK_SHARE * self.failover_seconds
         injection = self.controls.delay_messages(list(combinations(self.nodes, 2)), seconds)
@@ -366,11 +375,15 @@ class Script:
         return f"from {sources} to {targets}"
 
     async def promote(self, node: str) -> bool:
-        """Makes the node the leader, because in many stores clients see only the leader's state.
+        """Makes `node` the leader, because in many stores clients see only the leader's state.
 
-        A minority, which includes the nodes that are isolated already, misses some updates that the node acknowledges.
-        Then that minority returns, and other nodes that have the updates are isolated instead, until the script ends or
-        calls `undo_all`. Returns whether the node leads. Raises `NoLeaderError`.
+        For example, suppose that n2 leads, and n1 should take over:
+
+        1. n3 is isolated, and misses a few updates. Nodes that are already isolated are used for this step.
+        2. n2 is isolated, and n3 is reconnected. n2 stays isolated until the fault ends or calls `undo_all`.
+        3. Only n1 can win the election, because n3's log is behind.
+
+        Returns whether `node` has become the leader. Raises `NoLeaderError` if no node has.
         """
         isolated = self._list_isolated_nodes()
         leader = await self.wait_for_leader(self.other_nodes(*isolated))

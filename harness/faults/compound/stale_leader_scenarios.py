@@ -8,8 +8,8 @@ from splitbrain.harness.faults.compound.scenario_scripting_api import FEW_UPDATE
 # The new leader commits this many updates, which changes most keys and so makes the old leader's data stale.
 OVERWRITING_UPDATES = 15
 ROLLBACK_SECONDS = 60.0
-# The delay of the responses to the leader is raised in this many small increments. A sudden large delay would make the
-# leader step down. In the end, a response takes longer to arrive than the cluster needs to elect a new leader.
+# The leader must keep receiving responses even after it has been replaced, so they are delayed by more than a failover
+# takes. The delay grows in this many small steps, because a sudden jump would make the leader step down.
 DELAY_STEP_COUNT = 14
 
 # The next two durations are fractions of a leader failover, which usually takes two or three election timeouts.
@@ -47,9 +47,10 @@ async def pause_leader_past_failover(script: Script) -> None:
 
 
 async def stop_leader_clock_past_failover(script: Script) -> None:
-    """Stops the leader's clock, gets the leader replaced, and then delivers old responses to it.
+    """Stops the leader's clock, gets the leader replaced, and then delivers its followers' old responses to it.
 
-    This finds leaders that serve reads without asking a majority, or that accept old responses as the confirmation.
+    Before serving a read, a leader must ask a majority whether it still leads. This finds leaders that skip that check,
+    or that count responses to earlier requests.
     """
     leader = await script.wait_for_stable_leader()
     responses = await _hold_responses_to_leader(script, leader)
@@ -71,9 +72,9 @@ async def roll_back_leader_wall_clock(script: Script) -> None:
 
 
 async def _hold_responses_to_leader(script: Script, leader: str) -> ActiveInjection:
-    """Holds back the followers' responses for a short window, so that they can confirm the leader much later.
+    """Captures the followers' next few responses, so that they can be delivered after the leader is replaced.
 
-    Messages from after the window, which would tell the leader about its successor, are dropped.
+    Later messages to the leader are dropped, because they would tell it about the new leader.
     """
     window_seconds = HELD_RESPONSES_SHARE * script.failover_seconds
     responses = script.hold_messages(script.edges_to(leader), window_seconds)
@@ -82,7 +83,7 @@ async def _hold_responses_to_leader(script: Script, leader: str) -> ActiveInject
 
 
 async def _await_overwrites_and_stale_reads(script: Script) -> None:
-    """Waits until the successor has changed the data, and clients have sent new reads to the old leader."""
+    """Waits until the new leader has changed the data, and clients have sent new reads to the old leader."""
     await script.wait_for_updates(OVERWRITING_UPDATES)
     await script.sleep(READING_SHARE * script.failover_seconds)
 

@@ -3,10 +3,13 @@
 This needs the privileges to change nftables and to enter network namespaces, which usually means root or a user
 namespace.
 
-Every partition, including a one-way partition, is a set of (source, target) pairs in one nftables table of the bridge
-family. The table sees the frames between nodes (the hook forward), and also those from and to the bridge's host (output
-and input), where the clients of containers run. It blocks established connections at once, and it counts the dropped
-packets of each pair. Rules in a node's own network namespace would not do: they vanish when its container restarts,
+A partition is a set of (source, target) address pairs in an nftables table, so it can be one-way. The table blocks
+established connections at once, and counts the dropped packets of each pair.
+
+The chain `forward` filters traffic between nodes. The chains `input` and `output` filter traffic to and from this
+machine, where the clients of a Docker cluster run.
+
+The rules are on the bridge rather than in each node's network namespace. Rules in a container vanish when it restarts,
 which would silently heal the partition. nft(8) shows the table like this:
 
     table bridge NAME {

@@ -33,8 +33,7 @@ from splitbrain.harness.net.netns.nftables_expressions import (
 IP_PROTOCOL_OFFSET = 9
 TCP_FLAGS_OFFSET = 20 + 13
 TH_PUSH = 0x08
-# A caller may let some packets through before the dropping starts. This caps that number, far above what one operation
-# needs.
+# At most this many packets can be let through before responses start to be dropped. One operation needs far fewer.
 MAX_ALLOWED_PACKETS = 10_000
 
 # This matches TCP segments with the PSH flag. The last segment of every write carries that flag, so dropping these

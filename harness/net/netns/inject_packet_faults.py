@@ -6,8 +6,8 @@ This does the job of tc-netem(8), which many kernels lack. A packet on a faulty 
 2. The daemon receives it behind that port, and applies the fault.
 3. The daemon sends it back into the bridge, where partitions still apply to it.
 
-All other packets take the direct path. When a fault ends, a packet on the direct path may overtake one that the daemon
-is just sending back.
+All other packets take the direct path. The detour itself keeps packets in order, except when a fault ends. At that
+moment, a packet on the direct path may overtake one that the daemon is just sending back.
 
 The table, the port and the daemon all disappear when this process exits, even on SIGKILL. nft(8) shows the table like
 this:
@@ -113,14 +113,15 @@ class ImpairmentController:
     def _discard_impairment(self, pairs: Collection[AddressPair], impairment: Impairment) -> None:
         for pair in pairs:
             impairments = self._impairments.get(pair, [])
-            # The impairment may be missing: a caller also removes it to clean up after `add_impairment` has failed.
+            # The packet fault may never have been added, because callers clean up even after `add_impairment` has
+            # failed.
             if impairment in impairments:
                 impairments.remove(impairment)
             if not impairments:
                 self._impairments.pop(pair, None)
 
     def _start_daemon(self) -> None:
-        """Adds a port to the bridge, and starts the impairment daemon at the other end of that port."""
+        """Starts `packet_fault_daemon.py`, and connects it to the bridge through a new port."""
         control_socket, daemon_socket = socket.socketpair()
         with closing(NetworkInterfaces()) as interfaces, control_socket, daemon_socket:
             port = f"{DAEMON_INTERFACE_NAME}{interfaces.interface_index(self._bridge)}-{next(self._port_numbers)}"
@@ -159,7 +160,11 @@ class ImpairmentController:
             self._table = None
 
     def _send_impairments_to_daemon(self) -> set[AddressPair]:
-        """Sends all packet faults to the daemon. Returns the links that have neither faults nor queued packets."""
+        """Tells the daemon which packet faults each link has now.
+
+        Returns the daemon's reply: the links that can bypass it again, because they have no faults or queued packets
+        left.
+        """
         links = [(*pair, self._impairments.get(pair, [])) for pair in self._diverted_pairs]
         try:
             self._control_stream.write(json.dumps(links).encode() + b"\n")
@@ -207,8 +212,8 @@ class ImpairmentController:
             ports = {port for port in all_ports if not port.startswith(DAEMON_INTERFACE_NAME)}
             new_ports = sorted(ports - self._hooked_ports)
             self._table.add_chains([NftablesChain(port, NF_NETDEV_INGRESS, port) for port in new_ports])
-            # This also forgets the bridge ports that no longer exist. The kernel has deleted their chains, so a new
-            # port with the same name needs a new chain.
+            # Replace the whole set, so that removed bridge ports are forgotten. The kernel deletes a port's nftables
+            # chain along with the port. So a new port with the same name must get a new chain.
             self._hooked_ports = ports
 
     def max_delay_seconds(self, pairs: Iterable[AddressPair]) -> float:

@@ -169,7 +169,10 @@ class AddressPairTable:
             self._commit_transaction([*self._build_table_requests(0), *chain_requests])
 
     def _build_table_requests(self, table_flags: int) -> list[NetlinkMessage]:
-        """Returns the requests that create the table and its set, which has a packet counter for each element."""
+        """Returns the netlink requests that create this nftables table, with an empty set of address pairs.
+
+        The set has a packet counter for each pair.
+        """
         new_table = _build_nftables_request(
             self._family,
             NFT_MSG_NEWTABLE,
@@ -193,7 +196,7 @@ class AddressPairTable:
         return [new_table, new_set]
 
     def _build_chain_requests(self, chains: Iterable[NftablesChain]) -> list[NetlinkMessage]:
-        """Returns the requests that create the chains, each with the table's rule."""
+        """Returns the netlink requests that add the given chains to this table, all with the same rule."""
         requests = []
         for chain in chains:
             hook = [be32_attribute(NFTA_HOOK_HOOKNUM, chain.hook), be32_attribute(NFTA_HOOK_PRIORITY, CHAIN_PRIORITY)]

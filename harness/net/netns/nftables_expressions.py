@@ -118,7 +118,8 @@ def match_address_pair_in_set(set_name: str, set_id: int) -> list[bytes]:
             "meta", be32_attribute(NFTA_META_DREG, NFT_REG_1), be32_attribute(NFTA_META_KEY, NFT_META_PROTOCOL)
         ),
         match_register_value(struct.pack("!H", ETH_P_IP)),
-        # NFT_REG32_01 is the second 32-bit word of NFT_REG_1, so the two addresses form one 8-byte key.
+        # Load the packet's source and destination addresses into adjacent registers. Together they form the 8-byte key
+        # that is looked up in the set. (NFT_REG32_01 is the second 32-bit word of NFT_REG_1.)
         load_packet_bytes(IPV4_SOURCE_OFFSET, IPV4_ADDRESS_BYTES, NFT_REG_1),
         load_packet_bytes(IPV4_DESTINATION_OFFSET, IPV4_ADDRESS_BYTES, NFT_REG32_01),
         _encode_expression(

@@ -5,8 +5,9 @@
 The daemon inherits an open packet socket, so it needs no privileges. It must start quickly, because a fault is waiting
 for it. So it may import only a small part of the standard library.
 
-Each line on standard input lists all links and their faults, as JSON: [[source, target, [impairment, ...]], ...]. The
-daemon replies with the links that no longer need it, because they have neither faults nor queued packets.
+Each line on standard input lists all links that go through the daemon, with their faults, as JSON: [[source, target,
+[impairment, ...]], ...]. The daemon replies with the links that no longer need it, because they have neither faults nor
+queued packets.
 
 An impairment is a JSON object with some of these keys:
 
@@ -220,7 +221,7 @@ class FrameScheduler:
         return drained_pairs
 
     def receive_frames(self) -> None:
-        """Schedules the frames that have arrived at the packet socket. Raises `OSError` if the network is gone."""
+        """Reads incoming frames, and decides when to send each one on. Raises `OSError` if the network is gone."""
         for _ in range(MAX_FRAMES_PER_READ):
             try:
                 frame = self._packet_socket.recv(MAX_FRAME_BYTES, socket.MSG_DONTWAIT)

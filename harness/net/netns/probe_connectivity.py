@@ -70,9 +70,10 @@ class NetworkProber:
     def probe_reachability(
         self, pairs: Collection[AddressPair], link_delay_seconds: float = 0.0
     ) -> dict[AddressPair, bool]:
-        """Sends UDP probes over each address pair, and returns whether one arrived; see `Network.probe_reachability`.
+        """Sends UDP test packets over each link, and returns for each link whether any packet arrived.
 
-        The last attempt waits `link_delay_seconds` longer, in case a fault delays the link.
+        Lost packets are sent again a few times. The final wait is extended by `link_delay_seconds`, in case a fault
+        delays the link. See also `Network.probe_reachability`.
         """
         with self._lock, selectors.DefaultSelector() as selector:
             pairs_by_token = _assign_probe_tokens(pairs, self._sockets)

@@ -3,8 +3,8 @@
 When PID 1 of a PID namespace exits, the kernel kills all other processes in it. So not even a daemon can outlive this
 process.
 
-The user keeps the same uid and gid inside the namespace, instead of becoming root. That way, programs behave as they do
-outside.
+The user keeps the same uid and gid inside the namespace, instead of becoming root. A program that appeared to be root,
+but lacked root's privileges, would behave differently than it does outside.
 """
 
 from __future__ import annotations

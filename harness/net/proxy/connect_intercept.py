@@ -1,8 +1,10 @@
 """Intercepts the connect() calls of programs with seccomp, and can change the port that they connect to.
 
 The port is overwritten in the program's memory, and the kernel then executes the call. So non-blocking sockets,
-timeouts and signals behave as usual. The program may later reuse the overwritten port, and `relays.py` handles that
-case.
+timeouts and signals behave as usual.
+
+The changed port stays in the program's memory, so the program may use it in a later connect(). `relays.py` then
+translates it back to the original port.
 
 UDP and TCP Fast Open through sendto(2) are not redirected.
 """

@@ -94,8 +94,8 @@ def _bind_next_socket(listener: ConnectListener, source_address: str, subnet: ip
         try:
             bind_intercepted_socket(connect, source_address)
         except OSError as error:
-            # The socket could not be bound, usually because the caller was killed or has closed it. Make the connect()
-            # fail, because a connection from the wrong address would bypass the partitions.
+            # Binding usually fails because the client process was killed or has closed the socket. Make its connect()
+            # fail too, because a connection from the wrong address would bypass the partitions.
             listener.fail_call(connect.call, error.errno or errno.EINVAL)
             return
     listener.continue_call(connect.call)

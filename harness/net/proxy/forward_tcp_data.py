@@ -27,18 +27,18 @@ LINGER_WITH_ZERO_TIMEOUT = struct.pack("=ii", 1, 0)
 
 
 class ResponseDropper:
-    """Lets a number of reads from a socket ("chunks") pass through the proxy, and holds back all later data.
+    """Makes the proxy hold back responses, after letting the first `allowed_chunks` chunks through.
 
-    If several links share one dropper, `allowed_chunks` is the total for all of them.
+    A chunk is the data from one recv() call. If several links share one dropper, the limit is their total.
     """
 
     def __init__(self, allowed_chunks: int) -> None:
         self._remaining_chunks = allowed_chunks
 
     def should_withhold_chunk(self, chunk: Chunk) -> bool:
-        """Returns whether to hold back this chunk of data. Each call with data uses up one of the allowed chunks.
+        """Returns False for the first `allowed_chunks` chunks of data, and True for all later ones.
 
-        The end of a stream and a connection reset are not held back, and do not count.
+        The end of a stream and a connection reset always pass, and are not counted.
         """
         if not chunk:
             return False
@@ -57,7 +57,7 @@ class ProxyLink:
         self.is_fault_free = True
         # This counts how often the current partition has blocked data or a connection attempt on this link.
         self.blocked_count = 0
-        # This counts the chunks of data that were sent on this link since a fault last began to drop its responses.
+        # This counts the chunks of data sent on this link. It is reset whenever the link starts to drop responses.
         self.response_chunk_count = 0
         self.open_streams: set[RelayStream] = set()
         self.stalled_streams: set[RelayStream] = set()
@@ -82,7 +82,7 @@ class ProxyLink:
     def hold_largest_stream(self) -> None:
         """Stalls one TCP connection on this link, preferably the one that replicates the store's data.
 
-        To guess which one that is, it watches the next few messages and picks the connection with the largest.
+        The proxy watches the next few messages, and assumes that the largest message belongs to that connection.
         """
         self._picker = ConnectionPicker()
         self._resume_stalled_streams()

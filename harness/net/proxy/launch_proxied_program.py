@@ -1,7 +1,8 @@
 """Starts programs whose connect() calls are intercepted, and makes sure that none of them outlives the proxy daemon.
 
-Each program is killed when its parent dies (PR_SET_PDEATHSIG). A program's own children do not inherit that setting. So
-the proxy adopts them when they are orphaned (PR_SET_CHILD_SUBREAPER), and kills them before it exits.
+The proxy has no PID namespace that would kill all programs when it ends. Instead, each program is killed when its
+parent dies (PR_SET_PDEATHSIG). A program's own children do not inherit that setting. So the proxy adopts them when they
+are orphaned (PR_SET_CHILD_SUBREAPER), and kills them before it exits.
 """
 
 from __future__ import annotations
@@ -26,8 +27,11 @@ MAX_STATUS_BYTES = 4096
 def fork_with_intercepted_connects(child_main: Callable[[], None]) -> tuple[int, socket.socket]:
     """Runs `child_main` in a child process whose connect() calls are intercepted. Returns its pid and a socket.
 
-    The child reports on its start through that socket. It sends the seccomp file descriptor from which the intercepted
-    calls can be read, and an error message if it fails. The socket reaches EOF when `child_main` calls exec or returns.
+    The parent receives the following on that socket:
+
+    - The seccomp file descriptor, from which it can read the intercepted calls.
+    - An error message, if the child fails.
+    - EOF, once `child_main` calls exec or returns.
 
     The child gets a new session. The calling process must have a single thread.
     """

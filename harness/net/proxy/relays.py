@@ -51,7 +51,10 @@ def list_syn_sent_sockets() -> dict[SocketAddress, list[SocketAddress]]:
 
 
 def _parse_proc_net_address(text: str) -> SocketAddress:
-    """Parses a hexadecimal ADDRESS:PORT from /proc/net/tcp. An IPv6 address is cut down to its last four bytes."""
+    """Parses a hexadecimal ADDRESS:PORT from /proc/net/tcp.
+
+    An IPv6 address is taken to be IPv4-mapped, so only its last four bytes are used.
+    """
     address, port = text.split(":")
     return socket.inet_ntoa(struct.pack("=I", int(address[-8:], 16))), int(port, 16)
 
@@ -139,9 +142,9 @@ class TcpRelay:
         return connection, _start_connecting(connection, self._target)
 
     def _close_unused_connections(self) -> None:
-        """Closes the connections that `prepare_for_client` opened to the target, if no client has come to use them.
+        """Closes connections to the target that were opened in advance for a client that never arrived.
 
-        That happens if a signal interrupts the client's connect(), or if a partition starts just then.
+        A client's connect() can fail to reach the relay if a signal interrupts it, or if a partition starts just then.
         """
         cutoff_time = time.monotonic() - UNUSED_CONNECTION_TIMEOUT_SECONDS
         while self._prepared_connections and self._prepared_connections[0][0] <= cutoff_time:
@@ -172,7 +175,8 @@ class TcpRelay:
         client_socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         client_socket.bind(self.listen_address)
         if _start_connecting(client_socket, client_address):
-            # The client is no longer waiting: it has given up, or TCP's own retry has connected it in the meantime.
+            # The client's connect() is no longer pending. Either the client gave up, or a retransmitted SYN has already
+            # reached the relay.
             client_socket.close()
         else:
             self._relay_to_target(client_socket)
@@ -195,8 +199,8 @@ def _configure_relay_socket(connection: socket.socket) -> socket.socket:
 def _start_connecting(connection: socket.socket, address: SocketAddress) -> int:
     """Starts to connect a non-blocking socket. Returns 0, or an errno(3) value if the connection failed at once.
 
-    On the loopback interface, the handshake nearly always finishes immediately. So a refused connection is nearly
-    always reported here.
+    0 can also mean that the handshake is still in progress. On the loopback interface that is rare, so a refused
+    connection is nearly always reported here.
     """
     error_number = connection.connect_ex(address)
     if error_number == errno.EINPROGRESS:
@@ -205,7 +209,10 @@ def _start_connecting(connection: socket.socket, address: SocketAddress) -> int:
 
 
 class RelayNetwork:
-    """Holds all relays and links of the proxy, and implements the fault methods of `LossyNetwork` on them."""
+    """Manages the proxy's forwarding of TCP connections between nodes, and applies network faults to them.
+
+    Its fault methods are those of `LossyNetwork`.
+    """
 
     def __init__(self, loop: EventLoop) -> None:
         self._loop = loop
@@ -290,8 +297,9 @@ class RelayNetwork:
 
         Creates the relay if needed. Raises `OSError` if the real target refuses connections.
         """
-        # Redirecting a connect() overwrites the port in the program's memory, and the program may later reuse that
-        # relay port or pass it to other nodes. Translate such a port back to the real one.
+        # `port` may already be the port of a relay, so translate it back to the real port. This happens because
+        # redirecting a connect() changes the port in the program's memory. The program may then reuse that port, or
+        # tell other nodes about it.
         port = self._target_ports_by_relay_address.get((target, port), port)
         relay = self._relays.get((source, target, port))
         if relay is None:

@@ -221,8 +221,8 @@ def main() -> int:
             os.kill(os.getpid(), -exit_status)
         return exit_status
     die_with_parent(parent_pid)
-    # The proxy redirects connections by writing to a node's memory, which Linux's Yama module allows only to the node's
-    # ancestors. A node that daemonizes would stop being a descendant, unless this process adopts it.
+    # This process redirects connections by writing to a node's memory. Linux's Yama module allows that only for its own
+    # descendants. Becoming a subreaper keeps a node its descendant even if the node daemonizes.
     become_subreaper()
     raise_file_limit()
     ProxyDaemon(control_socket, subnet_prefix, open_file_limits).self_test_and_serve()
