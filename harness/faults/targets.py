@@ -5,8 +5,8 @@ on what happens in the run:
 
 - `actor` is the node whose event started the fault. If the event is a client's request, it is the first node that the
   client contacted. If the event is a response, it is the node that responded.
-- `$<fault id>` stands for the nodes that an earlier fault affected. For a partition, these are the nodes that lost more
-  links than any other node.
+- `$<fault id>` stands for the nodes that an earlier fault affected. For a partition, these are the nodes with the
+  highest number of blocked links.
 """
 
 from __future__ import annotations
