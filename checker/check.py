@@ -1,8 +1,9 @@
-"""Implements `check`, which splits a history by object, divides the budget among the objects and merges the verdicts.
+"""Implements `check`, which splits a history by key, checks each key, and merges the verdicts.
 
-The fast algorithms run on all objects first, and the undecided objects then share the remaining budget. This way a hard
-object never hides a violation on another one. `choose_linearizability_algorithm.py` decides a single object, and
-`explain/explanation.py` explains a violation.
+Fast algorithms run on all keys first. The keys that are still undecided then share the remaining time. This way, a key
+that is slow to check cannot hide an obvious violation on another key.
+
+`choose_linearizability_algorithm.py` checks a single key, and `explain/explanation.py` explains a violation.
 """
 
 from __future__ import annotations
@@ -73,7 +74,7 @@ def check(
 
     The verdict is "valid", "invalid" with evidence, or "unknown" with a reason. Keys are checked independently. The
     fast algorithms run on every key first, each with a share of the budget, so that one hard key cannot starve the
-    others. Unless that proves a violation, the undecided keys then share the rest of the budget.
+    others. If they find no violation, the undecided keys share the rest of the budget for slower searches.
 
     Args:
         history: The history to check.
@@ -87,8 +88,8 @@ def check(
 
     Raises:
         HistoryError: The model cannot interpret the history.
-        ModelError: The model is incomplete or violates its own declarations, or the verdict depends on what the results
-            in the history mean (see `Interpretation`).
+        ModelError: The model is incomplete or violates its own declarations. Also raised if the results in the
+            history are ambiguous, and the user must say what they mean.
         Interrupted: The user pressed Ctrl-C.
     """
     validate_history_type(history)
@@ -125,7 +126,7 @@ def check(
 class _InterpretationVerdict(msgspec.Struct):
     """The verdict under one interpretation of an ambiguous history, such as "an add returns the new value".
 
-    `key_checks` is None if the model checks whole histories with its own algorithm.
+    `key_checks` holds the result for each key. It is None if the model checks all keys together with its own algorithm.
     """
 
     interpretation: Interpretation
@@ -167,16 +168,17 @@ class _InterpretationSearch:
         self._meter = meter
         self._workers = workers
         self._progress = progress
-        # Caches the verdicts of `_check_relaxed_interpretation`, by the id() of the interpretation that it checked.
+        # Caches the results of `_check_relaxed_interpretation`. The dictionary key is the id() of its argument.
         self._relaxed_attempts: dict[int, _InterpretationVerdict] = {}
 
     def find_best_attempt(self, interpretations: Sequence[Interpretation]) -> _InterpretationVerdict:
-        """Checks the history once for each possible meaning of its results, and returns the best verdict.
+        """Checks an ambiguous history under each possible interpretation, and returns the most favorable verdict.
 
-        A valid verdict is best, then an undecided one, then the most plausible invalid one.
+        For example, the result of an add could be the counter's old value or its new value. "Valid" is preferred, then
+        "unknown". If the history is invalid under every interpretation, the most likely one is reported.
 
-        Raises `ModelError` if the history is valid only under an unusual meaning (`is_fallback`). The user must then
-        choose the meaning.
+        Raises `ModelError` if the history is valid only under a lenient interpretation, such as "a cas may fail for any
+        reason". The user must then choose one.
         """
         if len(interpretations) == 1:
             return self._check_interpretation(interpretations[0], self._meter)
@@ -198,15 +200,14 @@ class _InterpretationSearch:
         return self._pick_most_plausible_attempt(attempts)
 
     def _check_until_valid(self, interpretations: Sequence[Interpretation]) -> list[_InterpretationVerdict]:
-        """Checks the history under one possible meaning of its results after another, until one makes it valid.
+        """Tries each interpretation of an ambiguous history in turn, and stops at the first that makes it valid.
 
-        For example, the result of an add may mean the counter's old value or its new value.
-
-        The first round gives each meaning only a small share of the budget, because a wrong meaning usually shows a
-        violation at once. In a second round, the meanings that are still undecided share the rest of the budget.
+        For example, the result of an add may be the counter's old value or its new value. Returns the verdicts so far.
         """
         attempts: dict[int, _InterpretationVerdict] = {}
         undecided = list(range(len(interpretations)))
+        # Try each possible meaning of the history's results in two rounds. The first round allows little time, because
+        # a wrong meaning usually fails at once. In the second round, the undecided meanings share the remaining time.
         for is_final_round in (False, True):
             for position, index in enumerate(undecided):
                 shares = len(undecided) - position
@@ -238,9 +239,9 @@ class _InterpretationSearch:
             attempt.explain(self._meter)
         furthest = max(attempts, key=_InterpretationVerdict.violation_position)
         if furthest.interpretation.is_fallback:
-            # The latest violation was found under a lenient, unusual reading of the results (a fallback).
-            # Prefer an interpretation that blames an operation of that same violation.
-            # It points to the same problem, but its violation may come earlier and be simpler to explain.
+            # This violation was found with a lenient rule, such as "a cas may fail for any reason". A check with other
+            # rules may have failed on one of the same operations. Prefer that check's violation: it shows the same
+            # problem, but may come earlier and be simpler to explain.
             for attempt in attempts:
                 if furthest.has_in_core(attempt.verdict.first_impossible):
                     return attempt
@@ -268,14 +269,14 @@ class _InterpretationSearch:
         )
 
     def _check_relaxed_interpretation(self, relaxed: Interpretation) -> _InterpretationVerdict:
-        """Checks the history without its ambiguous parts, which are the results of updates or the version numbers.
+        """Checks a copy of the history without its ambiguous data, such as update results or version numbers.
 
-        A violation that shows even without those parts is a violation whatever they mean. Several interpretations of
-        the history may need this same check, so its verdict is cached.
+        If even this copy is invalid, the history is invalid no matter what the removed data means. The verdict is
+        cached, because the same copy is needed again for each meaning that is tried.
         """
         if id(relaxed) not in self._relaxed_attempts:
-            # Without the results, fewer orders of the operations can be ruled out, so this search can be slow.
-            # It gets only part of the budget, so that enough is left for the real check.
+            # A history without its update results or version numbers allows more orders, so checking it can be slow.
+            # Use only part of the time, so that enough is left to check the complete history.
             self._relaxed_attempts[id(relaxed)] = self._check_interpretation(
                 relaxed, self._make_budget_share(_RELAXED_SHARES)
             )
@@ -287,8 +288,8 @@ class _InterpretationSearch:
         _mark_keys_interrupted(key_checks)
         verdict = _merge_key_verdicts(history, model, key_checks)
         verdict.seconds = round(self._meter.elapsed_seconds(), 6)
-        # If `meter` covers only a share of the budget, this was one of several checks with different assumptions.
-        # The history might be valid under another meaning of its results, so a violation found here is not reported.
+        # Ctrl-C may have come while one of several possible meanings of the results was being tried. (Each such try has
+        # its own `meter`.) The history might be valid under another meaning, so report "unknown".
         if meter is not self._meter:
             return Verdict(verdict=UNKNOWN, reason="interrupted", model=model.name, operations=verdict.operations)
         with contextlib.suppress(KeyboardInterrupt):
@@ -337,7 +338,7 @@ def _join_choice_clauses(choices: Sequence[MeaningChoice]) -> str:
 
 
 def _collect_warnings(keyed: History, normalized: History, attempt: _InterpretationVerdict) -> list[str]:
-    """Returns the warnings from normalizing the history, about its content, and about meanings that were guessed."""
+    """Returns the warnings to show with a verdict, such as "assuming that add returns the new value"."""
     warnings = []
     if normalized is not keyed:
         warnings += normalized.warnings
@@ -345,8 +346,8 @@ def _collect_warnings(keyed: History, normalized: History, attempt: _Interpretat
     interpretation = attempt.interpretation
     history = interpretation.history
     if interpretation.relaxed and isinstance(interpretation.model, ResultCheckingModel):
-        # An operation can be recorded as "ok" with the result false, such as a cas that did not apply.
-        # The warnings must count it as failed, so they use the `relaxed` copy of the history, which marks it as failed.
+        # A cas that did not apply may be recorded as "ok" with the result false. `collect_history_warnings` must count
+        # that cas as failed. So pass it the `relaxed` copy of the history, in which the cas is marked "fail".
         history = interpretation.relaxed.history
     is_invalid = attempt.verdict.verdict == INVALID
     warnings += collect_history_warnings(history, attempt.model, is_invalid=is_invalid)
@@ -362,8 +363,9 @@ def _collect_warnings(keyed: History, normalized: History, attempt: _Interpretat
 def _report_merged_keys(history: History, model: Model, meter: BudgetMeter, verdict: Verdict) -> None:
     """Warns the user if all keys were checked as one object, because an operation such as "clear" has no key.
 
-    If the history is then invalid although each key alone is valid, the model may simply have been written for a single
-    key. In that case this raises `ModelError`, which asks the user to define `partition`.
+    A user's model may have been written for a single key. Giving it all keys at once would then cause a false
+    violation. So this raises `ModelError` if the keys are invalid together, but each key is valid alone. The error asks
+    the user to define `Model.partition`.
     """
     keyless_function = find_keyless_operation_name(history, model)
     if not keyless_function:
@@ -396,7 +398,9 @@ def _check_whole_history(history: History, model: Model, meter: BudgetMeter) -> 
         # `rule` tells the user what was violated. For transactions it is the first forbidden anomaly, such as "G1c".
         # Some models, such as the bank, do not classify anomalies. For them `rule` is the name of the model.
         verdict.rule = next((kind for kind, row in verdict.anomalies.items() if row["forbidden"]), model.name)
-        if verdict.way != watch_anomalies.ALGORITHM:  # There, the result of a write is a revision and not a value.
+        # In a history that tests watches, writes return revision numbers. These could be mistaken for stored values of
+        # the wrong type, so do not warn about value types there.
+        if verdict.way != watch_anomalies.ALGORITHM:
             verdict.warnings = [*verdict.warnings, *collect_type_mismatch_warnings(history)]
     return verdict
 

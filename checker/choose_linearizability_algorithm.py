@@ -1,36 +1,22 @@
-"""Lists the algorithms that check the linearizability of one object, in the order in which they are tried.
+"""Lists the algorithms that check the linearizability of one key, and decides the order in which they are tried.
 
-The algorithms themselves are in `fast/` and `search/`; splitting a history and merging verdicts is in `check.py`. Every
-algorithm is either exact or reports only what it can prove, so the order affects nothing but speed. The near-linear
-algorithms come first. The searches follow, and share one budget. "Reductions" are numbered as in `search/`.
+Each algorithm either proves its verdict or gives up, so the order affects only speed. The cheap ones come first:
 
-1. Batched search (`search/batched_register_search.py`) checks many small registers at once, before any is checked
-   alone. It can only prove "valid": an order of the concatenated objects contains an order of each of them.
-2. The algorithms for particular data types (`append_only.py`, `counters.py`, `queues.py`, `stacks.py`, `locks.py` and
-   `unique_ids.py` in `fast/`) apply if the model is of that type and values are unique. They prove both verdicts, by
-   the theorem at the top of each file, and verify the theorem's precondition as they go.
-3. Resolving indeterminate operations (`search/resolve_info_ops.py`) applies if every operation declares the state that
-   it requires and the state that it produces. It proves "invalid" or shrinks the problem, by reductions 5 and 6.
-4. Zones (`fast/unique_value_registers.py`) applies if every required value has one producer and no indeterminate
-operation is
-   left. It proves both verdicts (Gibbons & Korach 1997, with chains of cas operations treated as blocks).
-5. Depth-first search (`search/depth_first.py`, `search/compiled_depth_first.py`) always applies. It runs first with a
-   small node limit and later with a large one, in two orders. It proves both verdicts (Lowe 2017: an operation is
-   linearized only when a return forces it).
-6. The relaxed sweep applies if indeterminate operations are left. It allows more than the store may do, so it can only
-   prove "invalid".
-7. Beam search also applies if indeterminate operations are left. It finds an order or gives up, so it can only prove
-   "valid".
-8. The sweep (`search/breadth_first_search.py`, `search/compiled_breadth_first_search.py`) runs if no order was found,
-or earlier if
-   the history looks invalid. It proves both verdicts, because it drops only configurations that another one dominates
-   (reductions 1 to 4, and 7).
+1. Algorithms for one data type: lists, sets, counters, queues, stacks, locks and unique IDs (`fast/`).
+2. A pass that works out which operations with an unknown outcome took effect (`search/resolve_info_ops.py`).
+3. The Gibbons-Korach algorithm for registers in which each value is written once (`fast/unique_value_registers.py`).
 
-Transactions are checked by their dependencies instead (`transactions/`), as in Elle. This proves both verdicts for
-lists. For registers, "valid" means only that no contradiction was found.
+General searches follow. A search that reaches its size limit gives up, and may be run again with a larger limit.
 
-The searches (5 to 8) exist in plain Python and in compiled form. `search/algorithm_dispatch.py` explains why and
-chooses one.
+4. Depth-first search (`search/depth_first.py`, after Lowe 2017) can prove either verdict.
+5. Breadth-first search, or "sweep" (`search/breadth_first_search.py`), can prove either verdict.
+6. The "relaxed sweep" lets a timed-out operation take effect many times, so it can only prove "invalid".
+7. Beam search keeps only the most promising states, so it can only prove "valid".
+
+Each search exists both in plain Python and in compiled form; `search/algorithm_dispatch.py` chooses between them.
+
+Transactions are instead checked for dependency cycles, as in Elle (`transactions/`). That check is exact for lists. For
+registers, "valid" only means that no contradiction was found.
 """
 
 from __future__ import annotations
@@ -98,7 +84,10 @@ def build_linearizability_problem(model: Model, operations: Sequence[Op], meter:
 
 
 def iter_fast_linearizability_checks(problem: Problem, meter: BudgetMeter, *, witness: bool = True) -> Algorithms:
-    """Yields the near-linear algorithms, then a short depth-first search.
+    """Yields (name, function) for each cheap algorithm to try. The last one is a short depth-first search.
+
+    Before this, many small registers may have been checked in one batch (`search/batched_register_search.py`). The
+    batch can only prove "valid": a linearization of all its registers contains one for each register.
 
     If `witness` is true, a `Valid` outcome includes its linearization.
     """
@@ -108,13 +97,18 @@ def iter_fast_linearizability_checks(problem: Problem, meter: BudgetMeter, *, wi
     if isinstance(problem.model, ElementSet) and len(problem.input_operations) <= _MAX_OPS_FOR_DIRECT_SWEEP:
         yield "sweep", lambda: Sweep(problem, meter, 1 << 8).decide()
     search = _prepare_search(problem, meter, witness=witness)
+    # Working out which timed-out operations took effect needs `Model.effect` for every operation. This pass either
+    # proves the history invalid, or simplifies it for the next algorithms.
     yield "settling", search.check_info_ops
     yield "zones", search.check_zones
     yield "depth first", lambda: search.run_depth_first(meter, max(1 << 15, 4 * len(search)), patience=1 << 14)
 
 
 def _iter_data_type_algorithms(problem: Problem, meter: BudgetMeter) -> Algorithms:
-    """Yields the algorithms for particular data types. Each gives up at once if the model is of another type."""
+    """Yields the algorithms for particular data types. Each gives up at once if the model is of another type.
+
+    Each also verifies its own preconditions, such as unique values, and can prove either verdict.
+    """
     yield "prefixes", lambda: append_only.check_append_only_history(problem)
     yield "counter", lambda: counters.check_counter_history(problem, meter)
     yield "queue", lambda: queues.check_fifo_queue_history(problem)
@@ -142,9 +136,9 @@ def iter_exhaustive_linearizability_searches(
     if search.has_info_ops:
         yield "relaxed sweep", lambda: search.run_sweep(meter, 1 << 11, relaxed=True)
         if not search.compiled:
-            # In plain Python, depth-first search can spend minutes on the subsets of a few dozen indeterminate
-            # transactions. The beam prefers linearizations that use few of them, and often finds one quickly. Its
-            # limit is low here, because with many clients it is the beam that can take minutes.
+            # In plain Python, depth-first search can spend minutes guessing which timed-out operations took effect.
+            # Beam search prefers orders with few timed-out operations, and often succeeds quickly, so try it first. It
+            # gets a low size limit, because with many clients it can take minutes too.
             yield "beam of 32", lambda: search.run_sweep(meter, 1 << 11, width=32)
     else:
         # Breadth-first search goes first: it stops at a violation, whereas depth-first search keeps backtracking.
@@ -156,6 +150,7 @@ def iter_exhaustive_linearizability_searches(
         yield "relaxed sweep", lambda: search.run_sweep(meter, 1 << 14, relaxed=True)
         yield "beam of 32", lambda: search.run_sweep(meter, 1 << 20, width=32)
         yield "beam of 256", lambda: search.run_sweep(meter, 1 << 20, width=256)
+    # Unlike a beam search, this breadth-first search drops only redundant states. So it can prove either verdict.
     yield "sweep", lambda: search.run_sweep(meter, 1 << 14)
     yield "depth first", lambda: search.run_depth_first(meter, max(1 << 22, 4 * node_limit))
     yield "sweep", lambda: search.run_sweep(meter, 1 << 20)
@@ -164,7 +159,7 @@ def iter_exhaustive_linearizability_searches(
 
 
 def iter_algorithms_that_prove_violations(problem: Problem, meter: BudgetMeter) -> Algorithms:
-    """Yields the algorithms that are good at proving a small object invalid."""
+    """Yields the algorithms that can quickly find a violation in a short history."""
     yield from _iter_data_type_algorithms(problem, meter)
     if len(problem) <= _MAX_OPS_FOR_DIRECT_SWEEP:
         yield "sweep", lambda: Sweep(problem, meter, 1 << 8).decide()
@@ -177,11 +172,10 @@ def iter_algorithms_that_prove_violations(problem: Problem, meter: BudgetMeter) 
 
 
 def run_algorithms(algorithms: Algorithms, meter: BudgetMeter) -> AlgorithmResult:
-    """Runs the algorithms in turn until one reaches a verdict. Returns `GaveUp`, without raising, if the budget runs
-    out.
+    """Runs the algorithms in turn until one reaches a verdict. The outcome is `GaveUp` if none does.
 
-    If an algorithm runs out of memory, the next one is tried, since it starts with that memory free again. Time and
-    steps are shared, so running out of these ends the whole sequence.
+    If an algorithm runs out of memory, the next one is tried, because that memory is then free again. If the time or
+    the steps run out, no further algorithm is tried. `OutOfBudgetError` is never raised.
     """
     result = AlgorithmResult(GaveUp("no algorithm applies"), "")
     while True:
@@ -229,11 +223,10 @@ def can_prove_invalid(model: Model, operations: Sequence[Op], meter: BudgetMeter
 def check_object_linearizability(
     model: Model, operations: Sequence[Op], meter: BudgetMeter, *, witness: bool = True
 ) -> Outcome:
-    """Checks whether operations on one object are linearizable, with the quick algorithms first and full search after
-    them.
+    """Checks whether the operations on one key are linearizable. Tries fast algorithms first, then a full search.
 
-    If `witness` is false, a `Valid` outcome may lack its linearization. This avoids creating an `Op` for every
-    operation of a large object.
+    If `witness` is false, a `Valid` outcome may lack its linearization. This saves creating an `Op` for every operation
+    of a long history.
     """
     try:
         problem = build_linearizability_problem(model, operations, meter)

@@ -1,7 +1,7 @@
-"""Rejects a verdict that depends on a guess, because another plausible model or meaning of a field would reverse it.
+"""Refuses to give a verdict if the checker had to guess, and another plausible guess gives the opposite verdict.
 
-For example, a history may be invalid as a FIFO queue and valid as an unordered one. If the user named no model, the
-checker reports that ambiguity instead of a verdict.
+The guess may concern the model or the meaning of a field. For example, a history may be invalid as a FIFO queue and
+valid as an unordered one. If the user named no model, the checker reports that ambiguity instead of a verdict.
 """
 
 from __future__ import annotations
@@ -168,7 +168,7 @@ def reject_if_other_model_changes_verdict(
     for name in _list_competing_models(history, verdict):
         try:
             other = make_model(name, init, **(options or {}))
-        # This model does not accept the given initial value or options, so the user cannot have meant it.
+        # Skip a model that rejects the user's initial value or options. It cannot be the model that the user intended.
         except ModelError:
             continue
         if _has_opposite_verdict(history, other, meter, verdict):
@@ -182,11 +182,13 @@ def reject_if_other_model_changes_verdict(
 def reject_if_counter_results_are_ambiguous(
     history: History, verdict: Verdict, meter: BudgetMeter, init: Any = None, options: Mapping[str, Any] | None = None
 ) -> None:
-    """Raises `ModelError` if a valid counter history would be invalid under another plausible meaning of its results.
+    """Raises `ModelError` if a counter history is valid only because the results of its adds were ignored.
 
-    Suppose that add(1) returned 1. Jepsen copies the argument into each completion, so the checker normally takes the 1
-    for such a copy and ignores it. But if the history has a separate field for results, the 1 may be the counter's new
-    value. If that meaning makes the history invalid, the user must choose.
+    For example, suppose that add(1) returned 1. The checker normally ignores this result, because Jepsen copies the
+    argument into each completion.
+
+    But a file with a separate field for results is less likely to hold such copies. There, the 1 may be the counter's
+    new value. If that makes the history invalid, the user must say which meaning is right.
     """
     if verdict.verdict != VALID or verdict.model != "counter" or not history.has_separate_results:
         return
@@ -203,9 +205,9 @@ def _list_competing_models(history: History, verdict: Verdict) -> Sequence[str]:
     if verdict.verdict == INVALID:
         return list_alternative_models(verdict.model, history)
     stricter = _STRICTER_MODELS.get(verdict.model, ())
-    # A valid history is compared with stricter models, such as a lock that only its holder may release.
-    # That model identifies the holder by process ID, but a client gets a new ID after an indeterminate operation.
-    # It could then report a false violation, so histories with indeterminate operations are not compared.
+    # The model was guessed, so the user may have meant a stricter one, such as a lock that only its holder may release.
+    # That model recognizes the holder by process ID, but a client gets a new ID after an "info" operation. To avoid
+    # false violations, skip the stricter models if the history has any "info" operation.
     if verdict.verdict == UNKNOWN or not stricter or any(op.type == INFO for op in history):
         return ()
     return stricter
@@ -244,13 +246,12 @@ def _split_name_into_words(name: str) -> Iterator[str]:
 def _may_identify_objects(history: History, name: str, verdict: Verdict) -> bool:
     """Checks whether an ignored field, such as "account", could be the real key of the operations.
 
-    The caller then splits the history by this field, to see whether the verdict flips. How much a flip means depends on
-    the verdict. A valid history nearly always becomes invalid when it is split by an arbitrary field, so the field
-    qualifies only if its name sounds like a key. An invalid history rarely becomes valid by accident, so there the
-    field also qualifies if some operations share a value of it.
+    The caller then splits the history by this field, to see whether the verdict changes.
     """
     words = set(_split_name_into_words(name))
     has_key_like_name = not words.isdisjoint(_OBJECT_WORDS)
+    # A field counts as a possible key if splitting the history by it changes the verdict. But a valid history turns
+    # invalid when it is split by almost any field. So for a valid history, the field's name must also sound like a key.
     if not words.isdisjoint(_DETAIL_WORDS) or (verdict.verdict == VALID and not has_key_like_name):
         return False
     values: set[Hashable] = set()
@@ -259,11 +260,13 @@ def _may_identify_objects(history: History, name: str, verdict: Verdict) -> bool
         if value is None:
             return False
         values.add(freeze(value))
+    # An invalid history rarely becomes valid by accident, so there the field's name need not sound like a key. But some
+    # operations must then share a value. A field that is unique per operation is more likely a request ID.
     return len(values) > 1 and (has_key_like_name or len(values) < len(history))
 
 
 def _add_field_to_keys(history: History, name: str) -> History:
-    """Returns a copy of the history in which the value of a field is part of each key."""
+    """Returns a copy of the history in which each key is replaced by (key, value of the extra field `name`)."""
     return History(msgspec.structs.replace(op, key=(op.key, freeze((op.fields or {})[name]))) for op in history)
 
 

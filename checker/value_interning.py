@@ -27,14 +27,17 @@ _ELLIPSIS = "..."
 
 
 class Truth(enum.Enum):
-    """Replaces booleans in frozen values, because True equals 1 in Python but not in a history."""
+    """Stands in for True and False when values are compared, because Python treats True as equal to 1."""
 
     FALSE = "false"
     TRUE = "true"
 
 
 class Shape(enum.Enum):
-    """Tags a frozen map or set. A string would not do as the tag: the list ["set", [1]] must not equal a set."""
+    """Marks a tuple as the hashable form of a map or a set, as in `(Shape.SET, (1, 2))`.
+
+    The marker is an enum because a string could also be the first element of an ordinary list.
+    """
 
     MAP = "map"
     SET = "set"
@@ -78,7 +81,10 @@ def freeze(value: Any) -> Hashable:
 
 
 def is_frozen_list(frozen_value: Hashable) -> TypeGuard[tuple[Hashable, ...]]:
-    """Checks whether a frozen value is a list. Frozen maps and sets are tuples too, but start with a `Shape` tag."""
+    """Checks whether a value that `freeze` returned was originally a list.
+
+    `freeze` turns lists, maps and sets all into tuples. Only those of maps and sets start with a `Shape` marker.
+    """
     return isinstance(frozen_value, tuple) and not (frozen_value and isinstance(frozen_value[0], Shape))
 
 
@@ -150,11 +156,14 @@ class ValueTable:
 
     def __init__(self) -> None:
         self._codes: dict[Hashable, int] = {None: NONE_CODE}
-        # A list of two scalars, such as the argument of a cas, is packed into one integer, in a third of the memory.
+        # A list of two scalars, such as the argument of a cas, is packed into one integer. This saves two thirds of the
+        # memory.
         self._pair_codes: dict[int, int] = {}
-        # Other lists, such as the micro-operations of a transaction, are stored as msgpack, in a quarter of the memory.
+        # Longer or nested lists, such as the steps of a transaction, are stored as msgpack bytes. This saves three
+        # quarters of the memory.
         self._list_codes: dict[bytes, int] = {}
-        # The next two sequences are indexed by code. They hold the stored value and the form in which it is stored.
+        # For each interned value, `_stored` holds its data and `_storage_forms` says how the data is encoded. The
+        # value's integer code is the index into both.
         self._stored: list[Any] = [None]
         self._storage_forms = bytearray(1)
         # The codes of the two-element lists whose elements have not been interned yet.
@@ -230,12 +239,13 @@ class ValueTable:
     def element_codes(self) -> tuple[Integers, Integers]:
         """Returns two arrays that unpack the two-element lists in this table, such as the [expected, new] of a cas.
 
-        Both are indexed by a value's ID (code). They hold the IDs of its first and its second element, or -1 if the
-        value is no such list.
+        If the value with code i is such a list, entry i of the arrays holds the codes of its first and its second
+        element. Otherwise both entries are -1.
         """
         if self._cached_element_codes is not None and len(self._cached_element_codes[0]) == len(self):
             return self._cached_element_codes
-        # An element may itself be a two-element list, so interning it can add to `_pending_nested` again.
+        # Intern the elements of the pairs that were put off earlier. A nested pair, such as [1, [2, 3]], can add its
+        # inner pair to the pending list, so repeat until that list is empty.
         while self._pending_nested:
             pending = self._pending_nested
             self._pending_nested = []
@@ -269,7 +279,10 @@ def enforce_nesting_limit(value: Any, depth: int = 1) -> None:
 
 
 def _is_msgpack_safe(value: list[Any], depth: int = 1) -> bool:
-    """Checks whether a list holds only what msgpack preserves: integers, strings, booleans, None and such lists."""
+    """Checks whether msgpack can store a list exactly.
+
+    The list may hold only integers, strings, booleans, None, and nested lists of these.
+    """
     kinds = set(map(type, value))
     if kinds <= _PLAIN_TYPES:
         return True
@@ -281,9 +294,10 @@ def _is_msgpack_safe(value: list[Any], depth: int = 1) -> bool:
 
 
 def _pack_list(value: Sequence[Any]) -> bytes | None:
-    """Encodes a list so that two lists get the same bytes if and only if they are equal when frozen.
+    """Encodes a list as msgpack bytes, so that two lists get the same bytes exactly if they are the same value.
 
-    Returns None if the list contains a map, a set, an integer beyond 64 bits or a lone surrogate.
+    For example, [1] and [1.0] get the same bytes, but [true] does not. Returns None if the list contains a map, a set,
+    an integer beyond 64 bits or a lone surrogate.
     """
     try:
         if type(value) is list and _is_msgpack_safe(value):

@@ -1,10 +1,10 @@
-"""Creates the virtual environments of a clone on first use, with exactly the locked requirements in them.
+"""Creates this checkout's virtual environments on first use, and installs exactly the locked requirements.
 
-`./splitbrain` calls `prepare_virtualenv` when an environment's stamp file is missing or outdated. It does so with any
-Python 3.11 or newer, so this module may import only the standard library.
+`./splitbrain` calls `prepare_virtualenv` when an environment is missing or outdated. That call runs under any Python
+3.11 or newer, outside the environment, so this module may import only the standard library.
 
-pip first installs uv from a separate lock file, because uv installs in one second what takes pip forty. The stamp file
-is written last, so an environment whose setup was interrupted is never used, and is created again.
+pip installs uv, and uv installs everything else, because uv is about forty times faster. The last step writes a stamp
+file that marks the environment as complete. If the setup is interrupted, the stamp is missing and the setup runs again.
 """
 
 from __future__ import annotations
@@ -30,10 +30,10 @@ EXIT_INTERRUPTED = 3
 EXIT_INFRASTRUCTURE = 4
 STAMP_FILE = "splitbrain-stamp"
 UNFINISHED_STAMP = "unfinished\n"
-INSTALLER_LOCK_FILE = "installer.lock"
+INSTALLER_LOCK_FILE = "installer.lock"  # pip installs uv from this separate lock file.
 BASE_LOCK_FILE = "run.lock"
-# pip and uv are installed only in the base virtual environment, and install packages into all environments.
-# Every other virtual environment can import the packages of the base environment.
+# The main virtual environment. The other environments can import its packages. They have no pip or uv of their own, and
+# use the copies in this environment.
 BASE_VENV = ".venv"
 INDEX_UNREACHABLE_PATTERN = re.compile(
     r"connection broken|NewConnectionError|ConnectTimeout|ReadTimeout|Max retries|error sending request|dns error"
@@ -49,8 +49,8 @@ UV_VARIABLE_BY_PIP_SETTING = {
 }
 # uv expects a comma-separated list in these environment variables, and a space-separated list in all others.
 COMMA_SEPARATED_UV_VARIABLES = {"UV_FIND_LINKS"}
-# Every run imports these modules, so the setup compiles them to bytecode in advance. Each of the two strings is
-# imported by its own process, in parallel.
+# Every run imports these modules, so the setup compiles them to bytecode in advance. They form two groups, which two
+# processes compile in parallel.
 PRECOMPILED_IMPORTS = (
     "pandas, pyarrow.parquet",
     "altair, splitbrain.harness.__main__, splitbrain.harness.commands.run",
@@ -68,7 +68,7 @@ class SetupError(Exception):
 class Installer(NamedTuple):
     """The command and the environment variables for running pip or uv."""
 
-    command: tuple[str, ...]  # The command line starts with these arguments, and continues with "install".
+    command: tuple[str, ...]  # The part of the command line that comes before "install".
     is_uv: bool
     environment: dict[str, str]
 
@@ -80,7 +80,7 @@ class Installer(NamedTuple):
 def find_package_installers(root: Path) -> list[Installer]:
     """Returns the available package installers, uv before pip.
 
-    The base environment of a clone always has both. Outside a clone, they come from the running Python or from PATH.
+    In a git checkout of Splitbrain, `.venv` has both. Otherwise, they come from the running Python or from PATH.
     """
     pythons = [python for python in (_venv_python(root / BASE_VENV), Path(sys.executable)) if python.exists()]
     python_with_pip = next(filter(_has_pip, pythons), None)
@@ -192,7 +192,7 @@ def _find_site_packages(venv: Path) -> Path:
 
 
 def _create_empty_venv(root: Path, venv: Path) -> None:
-    """Creates a virtual environment without packages, except that the base environment gets pip."""
+    """Creates an empty virtual environment. Only the main environment, `.venv`, gets pip."""
     missing = [name for name in ("venv", "ensurepip") if importlib.util.find_spec(name) is None]
     if missing:
         raise SetupError(

@@ -72,7 +72,7 @@ class LogWriterThread(_StorageThread[Persist | None]):
         self.busy_since_ns = 0  # the monotonic time at which the current write started, or 0 when idle
 
     def stop(self, timeout_seconds: float) -> None:
-        """Asks the thread to write the queued effects and exit, and waits up to `timeout_seconds` for that."""
+        """Asks the thread to finish the queued disk writes and exit. Waits for at most `timeout_seconds`."""
         self._queue.put(None)
         if self._thread.is_alive():
             self._thread.join(timeout_seconds)
@@ -129,8 +129,8 @@ class SnapshotWriterThread(_StorageThread[SaveSnapshot | KeepSnapshot]):
 
     def _process_queue(self) -> None:
         while True:
-            # Each task holds a copy of the whole store. Pass it on directly, because a local variable would keep that
-            # copy in memory while this thread waits for the next task.
+            # Do not store the task in a local variable. A task holds a copy of the whole store, and the variable would
+            # keep that copy in memory while this thread waits for the next task.
             self._write_snapshot(self._queue.get())
 
     def _write_snapshot(self, effect: SaveSnapshot | KeepSnapshot) -> None:

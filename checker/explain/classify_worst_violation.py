@@ -1,15 +1,15 @@
-"""Finds the most severe violation in a non-linearizable object.
+"""Finds the most severe violation in the non-linearizable history of one key.
 
-The first impossible response is usually a stale read, which may hide something worse. Reads do not change the state,
-so they can be removed or weakened. If the remaining history is still invalid, that narrows down the problem:
+The first violation in a history is usually a stale read, but something worse may follow, such as a lost update. Reads
+do not change the state, so they can safely be dropped or weakened. This module therefore checks simplified versions of
+the history:
 
-| remaining history                              | conclusion if it is not linearizable                             |
-|------------------------------------------------|------------------------------------------------------------------|
-| updates, and reads invoked before all of them  | It is more than staleness, as each read may return any old state |
-| updates only                                   | The updates contradict each other                                |
-| updates and the last reads                     | An update was lost, if it is valid with all updates optional     |
+1. Drop all reads. If the history is still invalid, the updates contradict each other.
+2. Drop all but the final reads. If they all miss an acknowledged update, that update was lost.
+3. Allow every read to return old data. If the history is now valid, stale reads are its only problem.
 
-Any other violation shows in one read whose result was never correct, or in two reads that contradict each other.
+If the history is still invalid in step 3, the module looks for a read whose result was never correct, or for two reads
+that contradict each other.
 """
 
 from __future__ import annotations
@@ -69,7 +69,10 @@ def find_worst_violation(
 
 
 def _classify_violation(model: Model, operations: Sequence[Op], meter: BudgetMeter) -> WorstViolation:
-    """Returns the most severe violation, with the operations that show it, or with none if all are needed."""
+    """Returns the most severe violation in the history of one key.
+
+    The result lists the operations that show the violation. The list is empty if they could not be narrowed down.
+    """
     if isinstance(operations, SelectedOperations) and operations.is_exact and len(operations) >= _MIN_OPS_FOR_ARRAYS:
         encoded = encode_operations_as_arrays.encode_register_history_as_arrays(model, operations.columns)
         if encoded is not None:
@@ -94,8 +97,7 @@ class _ReadAnalysis:
     def classify(self) -> WorstViolation:
         """Returns the most severe violation, together with the operations that show it.
 
-        The list of operations is left empty if the history could not be narrowed down. The caller then uses all of
-        them.
+        An empty list of operations means that the history could not be narrowed down, so the whole history is needed.
         """
         if not self._reads:
             return WorstViolation(rules.NO_ORDER, ())
@@ -154,8 +156,8 @@ class _ReadAnalysis:
 
         To allow that, the invocations of the reads are moved to the start of the history.
         """
-        # The reads' invocations move to the positions 0, 1, 2 and so on. Two events must not share a position, so every
-        # other event moves later by the number of reads.
+        # To let the reads be stale, pretend that they all began at the start of the history. Two events must not share
+        # a position, so every other event moves later by the number of reads.
         read_invocations = {op.invoked: index for index, op in enumerate(reads)}
         shift = len(reads)
         operations = []
@@ -185,6 +187,7 @@ class _ReadAnalysis:
         if (
             self._can_prove_loss(late_reads)
             and isinstance(self._check_updates_with_reads(late_reads), Invalid)
+            # A lost update explains the reads only if they become legal once any update may be left out.
             and isinstance(self._check_with_optional_updates(late_reads), Valid)
         ):
             return final_run
@@ -232,9 +235,9 @@ class _ReadAnalysis:
         return WorstViolation(rules.DIVERGED, ())
 
     def _bisect_reads(self, reads: Sequence[Op], *extra_reads: Op) -> int:
-        """Returns the index of the first read that makes the history invalid when the reads are added one by one.
+        """Finds the first read that makes the history invalid even if stale reads are allowed, and returns its index.
 
-        Each check includes all updates and `extra_reads`, and allows stale reads. A binary search keeps the checks few.
+        The search is a bisection over prefixes of `reads`. Each check also includes all updates and `extra_reads`.
         """
 
         def is_invalid_up_to(index: int) -> bool:
@@ -244,16 +247,17 @@ class _ReadAnalysis:
 
 
 def _has_enough_readers(readers: Collection[int | str], all_readers: Iterable[int | str]) -> bool:
-    """Checks whether enough reads missed an update to report it as lost. `readers` lists the process of each one.
+    """Checks whether enough reads missed an update to report the update as lost.
 
-    If only one client misses an update, it may still exist on another node. So at least two reads are needed, from
-    different processes. One process is enough if it is the only one that reads.
+    `readers` has the client process of each such read. Normally two different clients must have missed the update,
+    because one client might just be connected to a lagging node. If only one client reads at all, two of its reads are
+    enough.
     """
     return len(readers) > 1 and (len(set(readers)) > 1 or set(readers) == set(all_readers))
 
 
 def _classify_queue_or_stack(model: ElementContainer, operations: Sequence[Op]) -> WorstViolation:
-    """Checks each element separately for whether it was lost, or was taken although it was not present."""
+    """Looks for an element of a queue or stack that was lost, or that was removed although it was not present."""
     ops_by_element: dict[Hashable, list[Op]] = {}
     for op in operations:
         if op.f == model.puts:
@@ -292,7 +296,7 @@ def _classify_large_register(
     def check_with_reads(rule: str, chosen_reads: Int64Array) -> WorstViolation | None:
         """Checks the history again, keeping all updates but only the reads in `chosen_reads`.
 
-        Returns a violation of the kind `rule` if that smaller history is still invalid, and otherwise None.
+        If that smaller history is still invalid, returns a violation labeled with `rule`. Otherwise returns None.
         """
         is_included = np.ones(len(selection), np.bool_)
         is_included[encoded.rows[np.setdiff1d(reads, chosen_reads)]] = False
@@ -306,8 +310,8 @@ def _classify_large_register(
 
     worst = check_with_reads(rules.REPLACED_TWICE, reads[:0])
     if worst is None and len(reads):
-        # Look for a lost update. It shows as a run of reads at the end of the history that all return the same old
-        # value, even after the last update was acknowledged.
+        # Look for an acknowledged write that was lost. In that case, the last reads of the history all return the same
+        # old value, even those that began after every write was acknowledged.
         final_run = reads[np.flatnonzero(observed != observed[-1]).max(initial=-1) + 1 :]
         last_acknowledgement = encoded.returned[is_update & (encoded.returned != NEVER)].max(initial=BEFORE_ALL)
         late_reads = final_run[encoded.invoked[final_run] > last_acknowledgement]

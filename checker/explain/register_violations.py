@@ -125,7 +125,7 @@ def would_have_written_state(failed_op: Op, state: State) -> bool:
 
 
 class _Overwrite(NamedTuple):
-    """Proof that a read or cas saw a stale value: the value `newer` had overwritten it before the operation began."""
+    """Proof that an operation saw a stale value, because the register had already changed to the value `newer`."""
 
     newer: State
     after_old: Op
@@ -136,10 +136,9 @@ class _Overwrite(NamedTuple):
 
 
 def _diagnose_overwritten_value(lifetimes: ValueLifetimes, impossible: Op, observed: State) -> Diagnosis | None:
-    """Explains a stale value: finds a newer value that had replaced it before the operation `impossible` began.
+    """Explains a stale read or cas by finding a newer value that the register held before the operation began.
 
-    If several newer values qualify, the one that takes the fewest operations to demonstrate is chosen, to keep the
-    explanation short. Among those, the most recent one wins.
+    If several newer values qualify, the one with the shortest explanation is chosen. Ties go to the most recent value.
     """
     overwrites = _find_overwrites(lifetimes, impossible, observed)
     if not overwrites:
@@ -163,8 +162,8 @@ def _diagnose_overwritten_value(lifetimes: ValueLifetimes, impossible: Op, obser
 
 def _find_overwrites(lifetimes: ValueLifetimes, impossible: Op, observed: State) -> list[_Overwrite]:
     old = lifetimes.lifetime_of(observed)
-    # Find a position by which the observed value had certainly entered the register: the first return of a write or a
-    # read of that value.
+    # Find the first moment at which a write or a read of the observed value returned. The value must have been written
+    # by then.
     completed = [op for op in old.all_operations() if op is not impossible and op.returned is not None]
     first_completed = min(completed, key=lambda op: op.returned or 0, default=None)
     if not old.producers:

@@ -1,11 +1,15 @@
 """Matches each element of a queue or stack with the operations that insert and remove it.
 
-A *put* is an enqueue or a push, and a *take* is a dequeue or a pop. An *empty take* is a take that found no element.
-The *span* of an element is the time from the return of its put to the invocation of its take. During its span, the
-element is in the container in every linearization. If the put and the take overlap, the element has no span.
+An element is certainly present from the return of its insertion to the invocation of its removal. At any moment at
+which no element is certainly present, the queue or stack may be empty.
 
-A *gap* is the time between one event and the next, and it is identified by the position of the earlier event. A gap is
-*free* if it lies in no span, which means that the container may be empty in it.
+The code uses these names:
+
+- put: an enqueue or a push.
+- take: a dequeue or a pop. An "empty take" found no element.
+- span: the period in which an element is certainly present. There is none if its put and take overlap.
+- gap: the time between two consecutive events. It has the number of the earlier event.
+- free gap: a gap in which the queue or stack may be empty.
 """
 
 from __future__ import annotations
@@ -27,9 +31,11 @@ END_OF_HISTORY = NEVER - 1
 class Element(msgspec.Struct, gc=False):
     """An element of a queue or stack, with the operations that insert (put) and remove (take) it.
 
-    The `start` and `end` fields bound when each operation can have taken effect. They are the operation's invocation
-    and return, narrowed by the fact that the put precedes the take: the put ends no later than the take ends, and the
-    take starts no earlier than the put starts.
+    The `start` and `end` fields bound when each operation took effect. They are normally its invocation and its return.
+    But an element is inserted before it is removed, which can tighten two bounds:
+
+    - The put ends no later than the take returns.
+    - The take starts no earlier than the put is invoked.
     """
 
     put: int
@@ -69,13 +75,9 @@ def list_operation_indices_of_elements(elements: Iterable[Element]) -> list[int]
 
 
 def match_removals_with_insertions(problem: Problem, model: ElementContainer) -> Matching | Invalid | GaveUp:
-    """Matches each removal (take) from a queue or stack with the insertion (put) of the same element.
+    """Matches each removal from a queue or stack with the insertion of the same element.
 
     Gives up if an element was inserted twice. Returns Invalid if a removal has no possible insertion.
-
-    An indeterminate put whose element was taken must have taken effect before the take returned. Any other
-    indeterminate put is dropped. That is safe, because it can be deleted from any linearization, together with the
-    indeterminate take that removed its element, if there is one.
     """
     if model.init:
         return GaveUp("the initial value is not empty")
@@ -106,10 +108,15 @@ def match_removals_with_insertions(problem: Problem, model: ElementContainer) ->
     for value, put in puts.items():
         take = takes.get(value)
         if take is not None:
+            # The element was removed, so its insertion took effect before the removal returned, even if the insertion
+            # timed out.
             put_end = min(returned[put], returned[take])
             take_start = max(invoked[take], invoked[put])
             matching.elements.append(Element(put, invoked[put], put_end, take, take_start, returned[take]))
         elif returned[put] != NEVER:
+            # Only completed insertions are kept here. If an insertion timed out and no removal returned its element,
+            # assume that the insertion never happened. This is safe: it can be deleted from any linearization, together
+            # with the timed-out removal of its element, if there is one.
             matching.elements.append(Element(put, invoked[put], returned[put]))
     matching.info_takes.sort(key=invoked.__getitem__)
     return matching
@@ -119,10 +126,10 @@ def _check_duplicate_take(problem: Problem, model: ElementContainer, takes: list
     """Returns the outcome for a history in which the same value was removed twice from a queue or stack.
 
     If the value was inserted at most once, the outcome is Invalid. If it was inserted several times, both removals may
-    be correct, and this algorithm gives up. The insertions are counted here over the whole history, because the caller
-    may not have reached the second one yet.
+    be correct, and this algorithm gives up.
     """
     value = freeze(problem.operations[takes[0]].result)
+    # The caller stopped at the second removal, and may not have seen every insertion. So scan all operations.
     indexed_ops = problem.iter_with_budget(enumerate(problem.operations))
     puts = [index for index, op in indexed_ops if op.f == model.puts and freeze(op.value) == value]
     if len(puts) > 1:
@@ -133,11 +140,11 @@ def _check_duplicate_take(problem: Problem, model: ElementContainer, takes: list
 def assign_elements_to_indeterminate_removals(
     problem: Problem, matching: Matching, deadlines: dict[int, int]
 ) -> Matching:
-    """Chooses an element for each timed-out (indeterminate) dequeue or pop to have removed.
+    """Guesses which element each timed-out (indeterminate) dequeue or pop removed.
 
-    Some elements must have left the container although no completed removal returned them. `deadlines` maps the index
-    of each such insertion to the position by which its element must be gone. The element with the earliest deadline
-    goes to the indeterminate removal that was invoked first, and so on.
+    Some elements must have been removed, although no completed operation returned them. Each has a deadline by which it
+    must be gone, and `deadlines` holds it under the index of the element's insertion. The element with the earliest
+    deadline goes to the timed-out removal that was invoked first, and so on.
     """
     needing_take = [element for element in matching.elements if element.put in deadlines]
     needing_take.sort(key=lambda element: deadlines[element.put])
@@ -197,15 +204,16 @@ def sort_elements_by_presence_start(elements: Iterable[Element]) -> list[Element
 
 
 def find_elements_covering_interval(elements: Sequence[Element], start: int, end: int) -> list[Element]:
-    """Returns as few elements as possible that together keep the container non-empty from `start` to `end`.
+    """Returns a smallest set of elements that proves that the queue or stack was never empty from `start` to `end`.
 
-    Such elements must exist. The greedy choice is optimal: among the elements that are certainly present at the first
-    uncovered moment, choose the one that stays longest.
+    The caller must already know that some element is present at every moment of this period.
     """
     candidates = sort_elements_by_presence_start(elements)
     cover: list[Element] = []
     next_candidate = 0
     while start < end:
+        # This is the greedy algorithm for covering an interval, which is optimal. Of the elements that are certainly in
+        # the queue or stack at `start`, pick the one that stays longest. Then continue from the time when it may leave.
         longest: Element | None = None
         while next_candidate < len(candidates) and candidates[next_candidate].put_end <= start:
             if longest is None or candidates[next_candidate].take_start > longest.take_start:

@@ -1,38 +1,22 @@
-"""Checks the history of a stack with distinct elements by repeatedly removing an element that can be at the bottom.
+"""Checks the linearizability of a stack with distinct elements, without a search.
 
-For example, if a is pushed before all other elements and popped after them, a is at the bottom. The history is then
-valid exactly if it is valid without a.
+An element is certainly on the stack from the return of its push to the invocation of its pop. This period is called its
+*span*. An element that is never popped counts as popped after the end of the history. The algorithm has three steps:
 
-The idea of removing one element at a time without changing the verdict is from Lee & Mathur 2024 ("Efficient
-decrease-and-conquer linearizability monitoring", arXiv 2410.04581) and Abdulla et al. 2025 ("Efficient linearizability
-monitoring", PLDI). The short proof below is our own.
-`insert_remove_matching.py` defines spans, free gaps and empty takes.
-An element that is never popped counts as popped after the end of the history.
+1. Set aside each element whose push and pop overlap. It can be pushed and popped at once, without affecting the others.
+2. Split the other elements at each moment that lies in no span, because the stack can be empty then. Each resulting
+   group is called a *component*, and is checked on its own.
+3. In each component, find an element that can be pushed first and popped last. Remove this bottom element, and repeat
+   from step 2. If there is no such element, the history is not linearizable.
 
-The proof uses two facts about sequential stack histories. A legal history stays legal when the push and the pop of one
-element are removed. And the concatenation of two legal histories is legal if the first one ends with an empty stack.
+No step changes the verdict. The proofs are in `_build_witness` for step 1, in `_split_into_components` for step 2, and
+in `_find_bottom_element` for step 3.
 
-1. *An element without a span can be left out.* Some point lies in both its push and its pop. In any linearization of
-   the other elements, the two can be inserted at that point, one directly after the other.
-2. *A free gap splits the history.* Each span lies either before the gap or after it. Take a linearization and move the
-   elements before the gap to the front. Both parts are legal, so their concatenation is legal. It also respects real
-   time, because all operations of the first part start before the gap and all operations of the second part end after
-   it. So the parts can be decided independently, and an empty pop can be linearized in any free gap of its interval,
-   but nowhere else.
-3. *A component has a single bottom element.* A component is a set of elements whose spans cover an interval from l to r
-   without a free gap. If its linearization were a concatenation of two, the point between them would lie in no span. So
-   some element x is pushed before all others and popped after them, which means that its push starts before l and its
-   pop ends after r. Any element with this property can be chosen as x: if the component has a linearization, then so
-   does the component without x, and the push and the pop of x fit around that. So x is removed and the rest is decided
-   recursively. If there is no such x, there is no linearization. By the same argument there is none for a few elements
-   whose spans already cover l to r, and those are reported as the evidence.
+This takes O(n log n) time if the number of concurrent pushes is bounded.
 
-The algorithm takes O(n log n) time if the number of concurrent pushes is bounded. It uses a segment tree that counts
-how many spans cover each gap.
-
-An info pop may have removed any element. The history is valid if it has a linearization in which the info pops did not
-take effect, or in which they removed the elements that most urgently had to go. It is invalid if the popped elements
-alone have no linearization. The remaining cases are left to the search.
+The idea of removing one element at a time is from Lee & Mathur 2024 ("Efficient decrease-and-conquer linearizability
+monitoring", arXiv 2410.04581) and Abdulla et al. 2025 ("Efficient linearizability monitoring", PLDI). The proofs here
+are our own.
 """
 
 from __future__ import annotations
@@ -76,6 +60,9 @@ def check_stack_history(problem: Problem) -> Outcome:
     outcome = _linearize_stack_operations(problem, matching)
     if not matching.info_takes or isinstance(outcome, Valid):
         return outcome
+    # The check above assumed that no timed-out pop took effect, but these pops may have removed any element. So leave
+    # out each element that no completed pop returned, and check again. Leaving out elements never makes a valid history
+    # invalid, so a violation that remains is real.
     outcome = _linearize_stack_operations(problem, matching.without_untaken_elements())
     if isinstance(outcome, Invalid):
         return outcome
@@ -84,15 +71,18 @@ def check_stack_history(problem: Problem) -> Outcome:
     )
     if isinstance(outcome, Valid):
         return outcome
+    # The last check guessed which elements the timed-out pops removed. Its failure proves nothing, because another
+    # guess might work. So a slower search has to decide.
     return GaveUp("indeterminate pops may have removed the missing elements")
 
 
 def _guess_pop_deadlines(matching: Matching) -> dict[int, int]:
-    """Guesses which elements the indeterminate pops removed, and by when each must have been gone.
+    """Guesses which elements the timed-out pops removed, and by when each element must have been gone.
 
-    Suppose that b was pushed while a was certainly on the stack, and that only a is known to have been popped. Then b
-    lay on top of a, and must be gone when the pop of a returns. This is only a heuristic, because other elements may
-    need an indeterminate pop as well. The result maps the index of each such push to its deadline.
+    For example, suppose that Y was pushed on top of X, and that a pop returned X but none returned Y. Then a timed-out
+    pop must have removed Y before the pop of X returned. This rule is only a heuristic, and can miss elements.
+
+    Returns a dictionary from the index of an element's push to the element's deadline.
     """
     popped = sorted(matching.without_untaken_elements().elements, key=lambda element: element.take_end)
     pop_ends = [element.take_end for element in popped]
@@ -109,6 +99,9 @@ def _guess_pop_deadlines(matching: Matching) -> dict[int, int]:
 
 def _linearize_stack_operations(problem: Problem, matching: Matching) -> Valid | Invalid:
     """Builds a linearization of a stack's history, or returns Invalid with the operations that conflict."""
+    # First choose a time for each pop that found the stack empty. It must be a moment during that pop at which no
+    # element is certainly on the stack. Any such moment works, because the history can be split there (see
+    # `_split_into_components`).
     empty_take_gaps = find_times_for_empty_removals(problem, matching)
     if isinstance(empty_take_gaps, Invalid):
         return empty_take_gaps
@@ -119,14 +112,16 @@ def _linearize_stack_operations(problem: Problem, matching: Matching) -> Valid |
 
 
 def _build_witness(matching: Matching, stack_ops: list[_StackOp], empty_take_gaps: dict[int, int]) -> list[int]:
-    """Completes a stack's linearization, given the order of the pushes and pops in `stack_ops`.
+    """Completes the order of pushes and pops in `stack_ops` to a linearization of the whole history.
 
-    Two kinds of operations are still missing: pops that found the stack empty, and push/pop pairs that overlap in time.
+    Two kinds of operations are still missing:
 
-    Each operation takes effect as early as possible. Event i gets the time 2 * i, so that 2 * i + 1 can stand for the
-    moment between two events.
+    - Pops that found the stack empty.
+    - A push and a pop of the same element that overlap in time.
     """
-    points: list[tuple[int, int, int]] = []  # (point, sequence number that breaks ties, operation index)
+    # Each entry is (linearization time, tie-breaker, operation index). Operations take effect as early as possible.
+    # Times are doubled event numbers, so that an odd time can stand for the moment between two events.
+    points: list[tuple[int, int, int]] = []
     empty_pops = sorted(((gap, take) for take, gap in empty_take_gaps.items()), reverse=True)
     point = 0
     stack_depth = 0
@@ -149,8 +144,10 @@ def _build_witness(matching: Matching, stack_ops: list[_StackOp], empty_take_gap
         points.append((point, len(points), take))
     for element in matching.elements:
         if element.put_end >= element.take_start:
-            # The condition above is false for an element that is never popped, so `take` is set.
+            # An element that is never popped has its `take_start` after all events, so it cannot get here.
             assert element.take is not None
+            # At this moment, both the push and the pop are running. Place the pop directly after the push. That leaves
+            # the stack unchanged, so it fits into any linearization of the other elements.
             point = 2 * max(element.put_start, element.take_start)
             points.append((point, len(points), element.put))
             points.append((point, len(points), element.take))
@@ -158,14 +155,19 @@ def _build_witness(matching: Matching, stack_ops: list[_StackOp], empty_take_gap
 
 
 # ---- Finding a last-in, first-out order of the elements
-# Each element's push returned before its pop began. The elements are sorted by the return of their push.
 
 
 def _order_elements_lifo(elements: Sequence[Element]) -> list[_StackOp] | tuple[Element, ...]:
-    """Returns the pushes and pops of the elements in a feasible LIFO order, or elements that have no such order."""
+    """Returns the pushes and pops of the elements in a last-in, first-out order that respects real time.
+
+    If there is no such order, returns a tuple of elements that conflict with each other.
+
+    Each element's push must have returned before its pop began. `elements` must be sorted by when the pushes returned.
+    """
     remaining = _RemainingElements(elements)
     order: list[_StackOp] = []
-    # Each task is either a group of elements to order, or the index of an element to pop next.
+    # A to-do list that replaces recursion. An integer means "pop the element with this index". A `_Component` means
+    # "find an order for this group of elements".
     tasks: list[int | _Component] = list(reversed(remaining.find_components(0, remaining.gap_count)))
     while tasks:
         task = tasks.pop()
@@ -202,9 +204,10 @@ def _order_few_elements_lifo(elements: list[Element], order: list[_StackOp]) -> 
 
 
 def _find_lifo_counterexample(elements: list[Element]) -> tuple[Element, ...]:
-    """Returns a small subset of the elements that already violates last-in, first-out order.
+    """Returns a small subset of the elements that is enough to violate last-in, first-out order.
 
-    It comes from the first group of elements that overlap in time and of which none can be the bottom of the stack.
+    The subset alone keeps the stack non-empty for some period. So one element would have to stay at the bottom for that
+    whole period. But each element was pushed too late or popped too early for that.
     """
     for component in _split_into_components(elements):
         if len(component) == len(elements):
@@ -219,13 +222,27 @@ def _find_lifo_counterexample(elements: list[Element]) -> tuple[Element, ...]:
 
 
 def _find_bottom_element(component: list[Element]) -> Element | None:
-    """Returns an element that can have been pushed before all others and popped after them, or None if none can."""
+    """Returns an element that can be pushed before and popped after all others in `component`, or None."""
+    # The stack is never empty between `start` and `end`. So in any linearization, one element stays at the bottom for
+    # that whole period. Its push must begin before `start`, and its pop must return after `end`. If no element
+    # qualifies, there is no linearization.
     start = component[0].put_end
     end = max(element.take_start for element in component)
+    # If several elements qualify, any one can be the bottom. A linearization stays legal when that element is left out.
+    # Its push and pop then fit around the rest, because all other pushes return after its push begins, and all other
+    # pops begin before its pop returns.
     return next((element for element in component if element.put_start < start and element.take_end > end), None)
 
 
 def _split_into_components(elements: Sequence[Element]) -> list[list[Element]]:
+    # Suppose that there is a moment at which no element is certainly on the stack. The elements before that moment and
+    # the elements after it can then be checked separately. To see why, take any linearization, and move the pushes and
+    # pops of the earlier elements to the front:
+    #
+    # - Each of the two parts is legal, because a legal stack history stays legal when elements are left out.
+    # - The parts are legal one after the other, because the first part ends with an empty stack.
+    # - Real time is respected. Every operation of the first part begins before that moment, and every operation of the
+    #   second part returns after it.
     components: list[list[Element]] = []
     end = -1
     for element in elements:
@@ -237,11 +254,16 @@ def _split_into_components(elements: Sequence[Element]) -> list[list[Element]]:
 
 
 class _RemainingElements:
-    """Tracks the stack elements that are not ordered yet, in groups (components) that keep the stack non-empty.
+    """Tracks the stack elements that have not been placed in the linearization yet.
 
-    An element's *span* is the period in which it is certainly on the stack. Elements with overlapping spans belong to
-    the same group. An element is identified by its *rank*, which is its index when sorted by the start of the span. The
-    distinct starts and ends of all spans divide time into *gaps*, which are numbered from 0.
+    For each interval of time, the class counts the elements that are certainly on the stack. Where the count is 0, the
+    stack can be empty, so the elements before and after that time can be ordered independently.
+
+    The code uses these names:
+
+    - rank: an element's index, when the elements are sorted by the return of their push.
+    - gap: a numbered interval of time. A new one starts whenever a push returns or a pop is invoked.
+    - component: a group of elements between two times at which the stack can be empty.
     """
 
     def __init__(self, elements: Sequence[Element]) -> None:
@@ -266,9 +288,9 @@ class _RemainingElements:
         self._open_pushes = self._find_open_pushes()
 
     def _find_open_pushes(self) -> list[list[int]]:
-        """Returns, for each element, the elements whose pushes are still running when its own push returns.
+        """Returns a list whose entry i holds the indices of the pushes that are running just before push i returns.
 
-        Each list includes the element itself. Elements are given by their index (rank).
+        Entry i includes i itself.
         """
         events = [(element.put_start, False, rank) for rank, element in enumerate(self._elements)]
         events += [(element.put_end, True, rank) for rank, element in enumerate(self._elements)]
@@ -283,10 +305,10 @@ class _RemainingElements:
         return open_pushes
 
     def find_components(self, first_rank: int, end_gap: int) -> list[_Component]:
-        """Splits the elements that are not ordered yet into groups that can be ordered independently of each other.
+        """Splits stack elements into groups that can be ordered independently of each other.
 
-        A group ends at the first moment at which no element is certainly on the stack. Only the elements from index
-        `first_rank` on are split, and only up to the moment `end_gap`.
+        A group ends as soon as no element is certainly on the stack. The scan starts at the element with index
+        `first_rank`. It stops at the time interval with index `end_gap`.
         """
         components = []
         while self._start_gaps[first_rank] < end_gap:
@@ -296,7 +318,7 @@ class _RemainingElements:
         return components
 
     def _find_first_remaining_rank(self, rank: int) -> int:
-        """Returns the index of the first element from `rank` on that has not been removed.
+        """Returns the smallest index, at or after `rank`, of an element that has not been removed.
 
         Path compression lets later calls skip the removed elements.
         """
@@ -309,7 +331,7 @@ class _RemainingElements:
         return rank
 
     def list_members(self, component: _Component, limit: int) -> list[Element]:
-        """Returns the first `limit` elements of a group of elements that overlap in time."""
+        """Returns the first `limit` elements of `component`, a group that together keeps the stack non-empty."""
         rank, end_gap = component
         members: list[Element] = []
         while self._start_gaps[rank] < end_gap and len(members) < limit:
@@ -318,7 +340,7 @@ class _RemainingElements:
         return members
 
     def find_bottom(self, component: _Component) -> int | None:
-        """Returns the index of an element that can be the bottom of the stack for this group, or None."""
+        """Returns the index of an element that could be pushed first and popped last in `component`, or None."""
         first_rank, end_gap = component
         for rank in self._open_pushes[first_rank]:
             is_member = self._is_remaining[rank] and self._end_gaps[rank] <= end_gap
@@ -327,9 +349,10 @@ class _RemainingElements:
         return None
 
     def remove_bottom(self, bottom: int, component: _Component) -> list[_Component]:
-        """Removes the element that was chosen as the bottom of the stack from its group, and regroups the others.
+        """Removes the bottom element from a group of stack elements, and returns the rest as new groups.
 
-        Without that element, the stack may be empty at more moments. So the rest may fall into several groups.
+        For example, suppose that Y is pushed and popped on top of X, and then Z is. Without X, the stack is empty
+        between Y and Z. So Y and Z become separate groups.
         """
         first_rank, end_gap = component
         previous_rank, next_rank = self._previous[bottom], self._next[bottom]
@@ -359,7 +382,7 @@ class _SpanCountTree:
             self._minima[node] = min(self._minima[2 * node], self._minima[2 * node + 1])
 
     def remove_span(self, start_gap: int, end_gap: int) -> None:
-        """Removes an element that was on the stack from `start_gap` up to `end_gap`, by decrementing those counts."""
+        """Records that one element fewer is on the stack in the time intervals `start_gap` to `end_gap - 1`."""
         minima, offsets = self._minima, self._offsets
         left, right = start_gap + self._leaf_count, end_gap + self._leaf_count
         boundary_leaves = (left, right - 1)
@@ -384,7 +407,10 @@ class _SpanCountTree:
                 minima[node] = smallest + offsets[node]
 
     def first_free_gap(self, start_gap: int) -> int:
-        """Returns the first moment (gap) from `start_gap` on at which the stack may be empty. There must be one."""
+        """Returns the index of the first time interval, at or after `start_gap`, in which the stack could be empty.
+
+        The caller must ensure that such an interval exists.
+        """
         minima, offsets = self._minima, self._offsets
         node = start_gap + self._leaf_count
         ancestor_offset = 0
@@ -392,14 +418,14 @@ class _SpanCountTree:
         while ancestor > 1:
             ancestor >>= 1
             ancestor_offset += offsets[ancestor]
-        # The goal is the next moment at which no element is certainly on the stack, that is, a leaf with the count 0.
-        # First move right through the segment tree, to the first subtree whose minimum is 0.
+        # Each leaf of this segment tree counts the elements on the stack at one time. To find the next leaf with the
+        # count 0, first move right until a subtree has the minimum 0.
         while minima[node] + ancestor_offset:
-            while node & 1:  # The next subtree after a right child is the right sibling of one of its ancestors.
+            while node & 1:  # An odd node is a right child and has no right sibling, so climb to its parent.
                 node >>= 1
                 ancestor_offset -= offsets[node]
             node += 1
-        # Then descend to the leftmost leaf of that subtree whose count is 0.
+        # The subtree under `node` contains a leaf with stack depth 0. Descend to the leftmost such leaf.
         while node < self._leaf_count:
             ancestor_offset += offsets[node]
             node *= 2

@@ -49,13 +49,16 @@ def convert(
 ) -> Conversion:
     """Reads the history in `source` and writes it to `target`. If an error occurs, the target is left unchanged.
 
-    If the target is a symlink, the file that it points to is replaced and the link is kept. If its name contains
-    `{key}`, one file is written per key. The formats are keys of `FORMATS`. By default, the source format is detected
-    from the content, and the target format from the file name's suffix.
+    If the target's name contains `{key}`, one file is written per key. If the target is a symlink, the file that it
+    points to is replaced.
 
-    Raises `HistoryError` if the source is not a valid history, if the target format is unknown or read-only, if the
-    target is the source itself or is not a regular file, or if the target format cannot represent the history. Raises
-    `OSError` if a file cannot be read or written.
+    The formats are keys of `FORMATS`. By default, the source format is detected from the content, and the target format
+    from the file name's suffix.
+
+    Raises:
+        HistoryError: The source is not a valid history, or the target format cannot be written or cannot represent it.
+            Also raised if the target is the source itself, or is not a regular file.
+        OSError: A file cannot be read or written.
     """
     target_format = target_format or infer_format_from_filename(target)
     if target_format not in FORMATS or (write := FORMATS[target_format].write) is None:
@@ -91,8 +94,8 @@ def _write_atomically(histories: dict[str, History], write: HistoryFileWriter, s
             with open(temporary_path, "wb") as file:
                 messages = write(histories[target], file)
             if len(histories) > 1:
-                # Many files may report the same kind of loss, with different details after a colon. Cut those details
-                # off, so that the duplicate messages can be merged.
+                # Each file may warn about data that the target format cannot hold. The warnings differ in the details
+                # after the colon. Cut those details off, so that duplicate warnings can be merged.
                 messages = [message.partition(": ")[0] for message in messages]
             losses += messages
         for target, temporary_path in temporary_paths.items():

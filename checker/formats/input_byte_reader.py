@@ -62,7 +62,7 @@ class Source:
         return len(self._read_prefix(HEAD_BYTES + 1)) <= HEAD_BYTES
 
     def read_bytes(self) -> bytes:
-        """Returns all bytes of a binary format."""
+        """Returns all bytes without decoding them. This is for binary files such as Parquet."""
         return _concatenate_chunks(self._read_chunks())
 
     def blocks(self) -> Iterator[bytes]:
@@ -134,7 +134,7 @@ class Source:
                 yield chunk
 
     def _read_text_chunks(self) -> Iterator[bytes]:
-        """Yields the chunks, and raises `HistoryError` as soon as a line exceeds the limit."""
+        """Yields the file's bytes in chunks. Raises `HistoryError` as soon as a line exceeds `MAX_LINE_BYTES`."""
         line_bytes = 0
         for number, chunk in enumerate(self._read_chunks()):
             line_end = b"\n"

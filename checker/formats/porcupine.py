@@ -40,7 +40,10 @@ class PageOperation(msgspec.Struct, frozen=True):
 
 
 class PageAnnotation(msgspec.Struct, frozen=True):
-    """An annotation between two positions of a visualization. `fields` has other fields, under Porcupine's names."""
+    """An annotation that Porcupine's visualization shows on the timeline, from `start` to `end`.
+
+    `fields` holds the annotation's remaining JSON fields, which are copied to the output unchanged.
+    """
 
     start: int
     end: int
@@ -95,7 +98,10 @@ def _partition_to_json(partition: PagePartition, page_positions: dict[int, int])
 
 
 def _find_longest_partial_linearizations(partials: Sequence[Sequence[dict[str, Any]]]) -> dict[str, int]:
-    """Maps each operation's index to the first, and therefore longest, partial linearization that contains it."""
+    """Maps each operation's index to the index of the longest partial linearization that contains the operation.
+
+    `partials` must be sorted with the longest first.
+    """
     longest: dict[int, int] = {}
     for number, partial in enumerate(partials):
         for step in partial:
@@ -169,10 +175,13 @@ _VERSIONED_OUTCOMES = {"OK": OK, "ErrVersion": FAIL, "ErrNoKey": FAIL, "ErrMaybe
 
 
 def load(source: Source) -> History:
-    """Reads an HTML page or its JSON data. Raises `HistoryError`.
+    """Reads a history from a Porcupine visualization, given as HTML or JSON. Raises `HistoryError` if it cannot.
 
-    Operations are restored from the metadata if Splitbrain wrote the file, and otherwise parsed from descriptions such
-    as `put('x') -> ok`. If there are several partitions, each becomes a key. Intervals are closed, as in Porcupine.
+    If Splitbrain wrote the file, the operations are restored from its metadata. Otherwise they are parsed from labels
+    such as `put('x') -> ok`.
+
+    Porcupine may have split the history into independent partitions. Each partition then becomes one key. As in
+    Porcupine, two operations overlap if one ends exactly when the other begins.
     """
     data = b"".join(source.blocks())
     if embedded_data := _EMBEDDED_DATA.search(data):
@@ -206,7 +215,10 @@ def load(source: Source) -> History:
 
 
 def _list_partition_rows(partitions: Sequence[dict[str, Any]]) -> list[tuple[int | None, dict[str, Any]]]:
-    """Returns the rows of all partitions, each with its key: the partition's index, or None if there is only one."""
+    """Returns a (key, operation) pair for every operation in a Porcupine visualization.
+
+    The key is the index of the operation's partition. It is None if there is only one partition.
+    """
     rows: list[tuple[int | None, dict[str, Any]]] = []
     for index, partition in enumerate(partitions):
         key = None
@@ -292,9 +304,9 @@ def _parse_call(f: str, arguments: list[Any], key: Any) -> Op:
 
 
 def _with_tuple_response(op: Op, response: list[Any], description: str) -> Op:
-    """Fills in an operation from a versioned key-value server's response, such as (value, version, "OK").
+    """Returns a copy of `op` with the outcome and result taken from a response such as (value, version, "OK").
 
-    Raises `HistoryError` for any other tuple.
+    Key-value servers with versions send such responses. Raises `HistoryError` for any other tuple.
     """
     match op.f, op.value, response:
         case "put", [value, version], [str(status)] if status in _VERSIONED_OUTCOMES and str(version).isdecimal():

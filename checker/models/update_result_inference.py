@@ -1,15 +1,13 @@
-"""Works out what the values that updates returned mean, since clients differ in what they record.
+"""Works out how to interpret the results of updates, which differ from one client to another.
 
 For example, if a counter's add(1) returned 5, then 5 may be the sum before the add or the sum after it.
 
-The `step` of a built-in model ignores the results of such updates, and the fast algorithms rely on that. Nothing is
-lost if each result is null or a copy of the argument, as in Jepsen's and Splitbrain's histories. Such a history is
-checked as it is.
+In Jepsen's and Splitbrain's histories, an update returns null or its own argument, so there is nothing to check. The
+built-in models therefore ignore such results, and the fast algorithms rely on that.
 
-For other histories, `list_result_interpretations` finds the meanings that fit the results of each update function. It
-returns one interpretation of the history for each way to pick one meaning per function. If a meaning says something
-about the state, as "the new sum" does, `ResultCheckingModel` wraps the model so that the search checks the results too.
-Results that fit no known meaning are not checked, and the verdict lists them as ignored.
+For other histories, `list_result_interpretations` lists every interpretation that fits. If the results are sums, for
+example, `ResultCheckingModel` compares them with the model's state. If no interpretation fits, the verdict says that
+the results were ignored.
 """
 
 from __future__ import annotations
@@ -149,7 +147,10 @@ def list_candidate_meanings_per_update(model: Model) -> Mapping[str, tuple[Meani
 
 
 def list_meaning_option_choices(model: Model) -> dict[str, list[str]]:
-    """Maps each update function to the names that the option `--meaning` accepts for it, such as "old" for add."""
+    """Returns the valid choices for the option `--meaning`, for each kind of update.
+
+    For example, "old" is a choice for a counter's add. It tells the checker that an add returns the old value.
+    """
     return {f: list(_index_by_name(options)) for f, options in list_candidate_meanings_per_update(model).items()}
 
 
@@ -162,7 +163,10 @@ def _index_by_name(options: Sequence[Meaning]) -> dict[str, Meaning]:
 
 
 def _is_conditional_update(options: Sequence[Meaning]) -> bool:
-    """Returns whether a function is a conditional update, such as a cas, judging by its possible result meanings."""
+    """Returns whether an update is conditional, like a cas, given the possible interpretations of its result.
+
+    It is conditional if one interpretation is "false means that the condition did not hold".
+    """
     return any(meaning.name == _STRICT.name for meaning in options)
 
 
@@ -184,8 +188,8 @@ def _is_fencing_token_result(model: Model, op: Op) -> bool:
     """Returns whether the operation acquired a fencing lock and returned a token."""
     if not isinstance(model, FencingLock) or op.f != "acquire" or parse_success_flag(op.result) is False:
         return False
-    # In Splitbrain's own runs, which set `op.workload`, 0 is a token like any other. Other tools may use 0 for
-    # "refused".
+    # Other tools may use 0 for "refused", so do not count 0 as a token in their histories. In Splitbrain's own
+    # histories, which set `op.workload`, 0 is a token like any other.
     return op.result != 0 or bool(op.workload)
 
 
@@ -210,7 +214,10 @@ def _functions_with_results(recorded: History, model: Model) -> set[str]:
 
 
 def _is_part_of_request(model: Model, op: Op) -> bool:
-    """Returns whether the result is a part of the request: the new value of a cas, the key, or the lock's client."""
+    """Returns whether the result only repeats something from the request.
+
+    For example, a cas may return its new value, a delete its key, and an acquire the ID of the calling process.
+    """
     if op.f == "cas":
         may_be_refusal = op.result == 0 or parse_success_flag(op.result) is False
         return is_result_equal_to_argument(op) or (freeze(op.result) == freeze(op.value[1]) and not may_be_refusal)
@@ -235,7 +242,8 @@ def list_result_interpretations(raw_history: History, history: History, model: M
     if not functions:
         return [Interpretation(history, model, ignored=ignored)]
     samples, fitting = _select_meanings_per_function(history, model, functions)
-    # Calls that were clearly refused must not count as successes, even if the other results cannot be interpreted.
+    # Even if no interpretation fits all results of a function, some calls may clearly have been refused. Mark those
+    # calls as failed, so that they do not count as successes.
     unfitting = (samples[f] for f, options in fitting.items() if options == [_IGNORED] and f not in model.meanings)
     refusals = {op.invoked: FAIL for sample in unfitting for op in _find_evident_refusals(sample)}
     if refusals:
@@ -265,10 +273,11 @@ def list_result_interpretations(raw_history: History, history: History, model: M
 def _select_meanings_per_function(
     history: History, model: Model, functions: Sequence[str]
 ) -> tuple[dict[str, ResultSample], dict[str, list[Meaning]]]:
-    """Works out what the results of each function could mean.
+    """Works out how the results of each kind of update, such as put or cas, could be interpreted.
 
-    Returns two dicts, keyed by function: its successful calls, and the meanings that fit their results. The second dict
-    omits functions whose results carry no information.
+    Returns two dicts. The first maps a name such as "put" to all successful puts. The second maps "put" to the possible
+    interpretations of their results. A name is missing from the second dict if there is nothing to interpret, for
+    example if every result is "OK".
     """
     operations = list(history)
     samples = {}
@@ -287,8 +296,9 @@ def _find_evident_refusals(sample: ResultSample) -> list[Op]:
     refusals = [op for op in sample.calls if _is_refusal(op)]
     if refusals or sample.calls[0].f != "acquire":
         return refusals
-    # An acquire that returns null was normally refused. But some clients return null on success. Assume that if a
-    # client released the lock after getting null, or if there are more releases than the other acquires can explain.
+    # A null result usually means that the acquire was refused, but some clients return null on success. Assume success
+    # if a client released the lock after getting null. Also assume it if there are more releases than the other
+    # acquires can account for.
     nulls = [op for op in sample.calls if op.result is None]
     possible_acquires = sum(op.f == "acquire" and op.type != FAIL for op in sample.operations) - len(nulls)
     releases = sum(op.f == "release" and op.type == OK and not _is_refusal(op) for op in sample.operations)
@@ -324,24 +334,30 @@ def _is_refusal(op: Op) -> bool:
 
 
 def _is_fallback_meaning(meaning: Meaning, options: Sequence[Meaning]) -> bool:
-    """Returns whether `meaning` is a lenient interpretation of the results, and `options` also has a strict one."""
+    """Returns whether this interpretation of the results should be tried only as a last resort.
+
+    That is the case if it is marked as lenient (it checks less), and `options` offers a stricter one.
+    """
     return meaning.is_fallback and not all(option.is_fallback for option in options)
 
 
 def _is_guessed_meaning(options: Sequence[Meaning]) -> bool:
-    """Returns whether the checker had to guess what the results mean, so that the verdict must state its assumption.
+    """Returns whether the checker has to guess what an update's results mean. The verdict then states the guess.
 
-    `options` are the meanings that fit the results. It is a guess if several fit, not counting the lenient ones that
-    are only a last resort, or if numbers such as 200 may be taken for HTTP statuses.
+    `options` lists the interpretations that fit the results. It is a guess in two cases:
+
+    - Several interpretations fit, apart from those that are only tried as a last resort.
+    - The results look like HTTP statuses, since a number such as 200 could also be something else.
     """
     return _HTTP in options or sum(not meaning.is_fallback for meaning in options) > 1
 
 
 def _list_ignored_counter_results(history: History, model: Model, interpreted: Sequence[str]) -> list[Ignored]:
-    """Returns a note for the verdict that the results of a counter's adds were not checked.
+    """Returns a note that tells the user that the results of a counter's adds were not checked.
 
-    This applies if each add returned its own argument, so the results were taken for mere copies. They could also be
-    the new sum: if two adds of 1 both returned 1, an update was lost, and the check would have missed it.
+    The note is needed if every add returned its own argument, because the checker then assumes that the results are
+    just copies. But they could also be the new sum. In that case, two calls of add(1) that both return 1 would show a
+    lost update.
     """
     if not isinstance(_unwrap_model(model), Counter) or "add" in interpreted or history.workloads():
         return []
@@ -350,7 +366,10 @@ def _list_ignored_counter_results(history: History, model: Model, interpreted: S
 
 
 def _select_meanings_for_function(f: str, sample: ResultSample) -> list[Meaning]:
-    """Returns the possible meanings of the results of function `f`. The list is empty if they carry no information."""
+    """Lists the ways to interpret the results of the function `f`, such as "old value" or "success flag".
+
+    Returns an empty list if the results say nothing, for example because they are all "OK".
+    """
     options = list_candidate_meanings_per_update(sample.model)[f]
     informative = [
         op for op in sample.calls if op.result is not None and not _is_fencing_token_result(sample.model, op)
@@ -377,19 +396,17 @@ def _build_interpretation(
     samples: Mapping[str, ResultSample],
     relaxations: dict[Hashable, Interpretation],
 ) -> Interpretation:
-    """Builds the history and the model to check, assuming that each function's results have the `chosen` meaning.
+    """Builds the history and the model to check, for one choice of how to interpret the results of updates.
 
-    It also builds a simpler version, which uses the results only to tell which updates took effect, and does not
-    compare them with the model's state. Different meanings often give the same simpler version, so `relaxations` caches
-    it.
+    `chosen` gives the interpretation for each function, such as "put returns the previous value".
     """
     choices = [MeaningChoice(f, meaning.name, meaning.clause.format(f=f)) for f, meaning in chosen.items()]
     ignored = []
-    # A call recorded as `ok` may have a result, such as false, which shows that it failed or may have failed. These two
-    # dicts map such calls, by `Op.invoked`, to the corrected type, `fail` or `info`:
-    # - `outcomes` has all of them. It is used for the simpler version of the history.
-    # - `excused` has only those whose result says nothing about the state. In the full version, the others stay `ok`,
-    #   so that the model can check, for example, whether a refusal was justified.
+    # A call recorded as `ok` may have a result, such as false, which shows that it failed or may have failed. Both
+    # dicts below map such calls, by `Op.invoked`, to their real type: `fail` or `info`.
+    #
+    # `outcomes` has all such calls. `excused` has only those whose failure needs no checking. For example, a cas that
+    # returned false is not in `excused` if the model must check that the values really differed.
     excused: dict[int, str] = {}
     outcomes: dict[int, str] = {}
     checked_meanings: dict[str, Meaning] = {}
@@ -406,6 +423,8 @@ def _build_interpretation(
                 excused[op.invoked] = INFO
         if any(meaning.needs_check(op) and op.invoked not in excused for op in calls):
             checked_meanings[f] = meaning
+    # Also build a simpler form of the history, which uses the results only to tell which updates took effect. Different
+    # interpretations often give the same simpler form, so `relaxations` caches it.
     signature = frozenset(outcomes.items())
     if signature not in relaxations:
         relaxations[signature] = Interpretation(_replace_operation_outcomes(history, outcomes), model)

@@ -1,8 +1,8 @@
 """Finds where a history records versions and conditions, and parses each operation into a `VersionedCall`.
 
-APIs have many spellings for the same few concepts. A version is called `version`, `ETag` or `mod_revision`, and appears
-in an extra field, in a map next to the value, or at the end of a tuple. A refusal is a failure with an error such as
-412, a result such as `ErrVersion`, or false. The model `versioned` only sees `VersionedCall`s.
+Stores express the same few ideas in many ways. A version may be called `version`, `ETag` or `mod_revision`. It may be
+in an extra field, in a map next to the value, or in a tuple. A rejected write may appear as the error 412, the result
+`ErrVersion`, or false. This module hides these differences from the model `versioned`.
 """
 
 from __future__ import annotations
@@ -65,7 +65,11 @@ FIELDS = frozenset({"value", *(spelling for spelling, name in _CANONICAL_NAMES.i
 
 
 class CallOutcome(enum.StrEnum):
-    """The outcome that a response reports. The model stores it in `Op.error` when it changes an operation to `fail`."""
+    """The outcome of a request, according to the store's response.
+
+    An operation may be recorded as `ok` although its response reports a rejection. The model then changes its type to
+    `fail`, and saves the outcome in `Op.error`.
+    """
 
     APPLIED = "applied"  # The write took effect, or the read succeeded.
     REFUSED = "the condition did not hold"
@@ -81,7 +85,8 @@ class ConditionKind(enum.Enum):
 
     EQUALS = "has"
     DIFFERS = "does not have"
-    # For stores in which a write names the version n that it will create, and succeeds only if the key is at n - 1.
+    # The key's version must be one less than the given version. In some stores, a write names the version that it will
+    # create, so a write of version 5 succeeds only if the key is at version 4.
     PRECEDES = "is just before"
     EXISTS = "exists"
     ABSENT = "does not exist"
@@ -93,7 +98,10 @@ class VersionCondition(NamedTuple):
 
 
 class VersionedCall(NamedTuple):
-    """An operation in the model's terms. `value` was written or read, and `version` is the one in the response."""
+    """An operation on a versioned store, in a standard form that does not depend on the store's API.
+
+    `value` is the value that was written or read. `version` is the version that the response reported.
+    """
 
     conditions: tuple[VersionCondition, ...]
     outcome: CallOutcome
@@ -104,8 +112,8 @@ class VersionedCall(NamedTuple):
 _INDETERMINATE_PATTERN = re.compile(r"maybe|indeterminate")
 _OUTCOME_PATTERNS = (
     (CallOutcome.UNKNOWN, _INDETERMINATE_PATTERN),
-    # S3 returns these errors when a request raced with another one. The write's condition may still have been true, so
-    # they count as plain failures, which say nothing about the key.
+    # Errors such as S3's ConditionalRequestConflict mean that the request raced with another one. They do not show that
+    # the write's condition was false. So treat them as ordinary failures, which reveal nothing about the key.
     (CallOutcome.FAILED, re.compile(r"conditionalrequestconflict|transactionconflict|unsupported")),
     (CallOutcome.MISSING, re.compile(r"nosuch(key|object)|(key|object)(notfound|doesnotexist)|#404")),
     (CallOutcome.REFUSED, re.compile(r"condition(al)?(check)?failed|#(304|409|412)")),
@@ -150,7 +158,10 @@ def _normalize_version(version: Any) -> Hashable:
 
 
 def _extract_protocol_fields(mapping: Any) -> dict[str, Any]:
-    """Returns the entries of a map that have one of the known names, by their canonical names."""
+    """Returns the entries of a map that this module recognizes, such as a version, a status or the value.
+
+    Their names are normalized. For example, "If-Match" and "ifMatch" both become "if_match".
+    """
     if not isinstance(mapping, Mapping):
         return {}
     named = ((_CANONICAL_NAMES.get(name), part) for name, part in mapping.items())
@@ -177,18 +188,19 @@ class ParsedPayload(NamedTuple):
 
     value: Any
     parts: dict[str, Any]
-    unused: Sequence[Any] = ()  # the names of the entries that are neither the value nor a known protocol field
+    # The names of unrecognized fields, such as "owner" in {"value": "a", "version": 3, "owner": "bob"}.
+    unused: Sequence[Any] = ()
 
 
 class VersionLayout:
-    """Knows where one history records versions and conditions, and parses its operations.
+    """Parses the versions and conditions of operations, after working out which fields the history uses for them.
 
-    A version next to a written value is usually the one that the client expects to replace. But in a table, where one
-    row holds both the request and the response, it can also be the version that the write created. Set
-    `versions_are_new` for that meaning.
+    Two options settle cases that are ambiguous:
 
-    The revision in the response to a read is usually the key's. In etcd's response header it is the whole store's,
-    which says nothing about the key. Set `reads_have_store_revision` for that meaning.
+    - `versions_are_new`: the version recorded with a write is the one that the write created. By default, it is the
+      version that the client expected to replace. A table can mean either, because one row holds request and response.
+    - `reads_have_store_revision`: a read reports the revision of the whole store, as etcd's response header does. By
+      default, a read reports the revision of its key.
     """
 
     def __init__(
@@ -201,7 +213,8 @@ class VersionLayout:
             for op in operations
             for name in (*_extract_protocol_fields(op.fields), *_extract_protocol_fields(op.result_fields))
         }
-        # If versions have their own fields, a "version" entry inside a stored value is just user data.
+        # Look for versions inside values, as in {"value": "a", "version": 3}, only if the operations have no separate
+        # version field. Otherwise a "version" entry inside a value is just user data.
         self.has_inline_versions = outer_names.isdisjoint(VERSION_NAMES)
         self._has_inline_conditions = self.has_inline_versions or not any(
             _extract_protocol_fields(op.fields) for op in operations if op.f not in READS
@@ -226,8 +239,8 @@ class VersionLayout:
     def _classify_results(self, operations: Sequence[Op]) -> None:
         """Works out what it means when updates return a bare result such as 3, with no field name to explain it.
 
-        By comparing all such results with the rest of the history, it decides whether they are versions, numbers of
-        changed rows, HTTP statuses or stored values.
+        The results may be versions, counts of changed rows, HTTP statuses or stored values. For example, they are taken
+        for versions if the same numbers occur as versions elsewhere in the history.
         """
         results = {
             _normalize_version(result) for result in map(self.get_informative_result, operations) if result is not None
@@ -243,7 +256,10 @@ class VersionLayout:
             self._results_are_values = only_creates and results <= values and not self._results_are_statuses
 
     def get_informative_result(self, op: Op) -> Any:
-        """Returns the result of a successful update, unless it is empty, a copy of the argument or a status."""
+        """Returns the result of a successful update, or None if the result says nothing new.
+
+        An empty string says nothing new. Neither does a status such as "OK", or a repeat of the argument.
+        """
         if op.f in READS or op.type != OK:
             return None
         result = self.parse_response(op).value
@@ -295,9 +311,10 @@ class VersionLayout:
         return payload._replace(parts=outer | payload.parts)
 
     def written_version(self, op: Op) -> Hashable:
-        """Returns the version that an update's request carries, if its meaning is ambiguous. Otherwise returns None.
+        """Returns the version that was sent with an update, but only if it is ambiguous. Otherwise returns None.
 
-        Such a version could be the one that the client expects to find, or the one that it writes.
+        For example, a write with "version": 3 may expect to find version 3, or may create version 3. There is no such
+        doubt if the history has explicit conditions such as If-Match.
         """
         if op.f in READS or self.has_match_conditions:
             return None
@@ -341,7 +358,7 @@ class VersionLayout:
         return self.reads_have_store_revision and op.f in READS and op.f != "head"
 
     def _reports_existence(self, op: Op, request: ParsedPayload, response: ParsedPayload) -> bool:
-        """Returns whether a HEAD response only confirms that the key exists: it is true, or just a status."""
+        """Returns whether a HEAD response says only that the key exists, by returning true or just a status code."""
         return response.value is True or (
             response.value is None and bool(self._collect_statuses(op, request, response))
         )
@@ -350,7 +367,7 @@ class VersionLayout:
         return _normalize_version(self.parse_response(op).parts.get(self.version_name))
 
     def _collect_statuses(self, op: Op, request: ParsedPayload, response: ParsedPayload) -> list[Any]:
-        """Returns every part of the operation that may be a status or an error."""
+        """Returns the operation's error and status fields, and its result if that may be a status code or word."""
         statuses = [
             op.error,
             _get_first_present_field(response.parts, _STATUS_NAMES),
@@ -363,9 +380,9 @@ class VersionLayout:
         return [status for status in statuses if status is not None]
 
     def _reports_existing_key(self, op: Op) -> bool:
-        """Returns whether a create-if-absent was refused because the key already existed.
+        """Returns whether an attempt to create a key failed because the key already existed.
 
-        Redis' SET NX reports that by returning null. A put-if-absent returns the existing value.
+        Stores report this in different ways. Redis' SET NX returns null, and other APIs return the existing value.
         """
         if op.result is None:
             return op.f == "setnx" and self._setnx_acknowledges and not op.result_fields
@@ -415,7 +432,11 @@ def _choose_version_name(names: set[str]) -> str:
 
 
 def _split_payload(content: Any) -> ParsedPayload:
-    """Splits a map such as {"value": "a", "version": 3}. Without an entry for the value, the rest is the value."""
+    """Splits a map such as {"value": "a", "version": 3} into the stored value and fields such as the version.
+
+    If the map has no entry like "value", all its ordinary entries form the value. For example, the value in {"name":
+    "a", "version": 3} is {"name": "a"}.
+    """
     if not isinstance(content, Mapping):
         return ParsedPayload(content, {})
     parts = {name: part for name, part in _extract_protocol_fields(content).items() if name in _PROTOCOL_NAMES}
@@ -425,8 +446,8 @@ def _split_payload(content: Any) -> ParsedPayload:
         unused = [name for name in rest if name != value_name and _CANONICAL_NAMES.get(name) != "key"]
         return ParsedPayload(rest[value_name], parts, unused)
     if parts.keys() <= set(_STATUS_NAMES) and rest:
-        # The map has ordinary entries, and no protocol field except perhaps a status, as in {"item": 7, "status":
-        # "paid"}. So the whole map is the stored value, and its "status" is not the status of the response.
+        # A map such as {"item": 7, "status": "paid"} has user data, but no version or condition. So the whole map is
+        # the stored value, and its "status" is not the status of the response.
         return ParsedPayload(content, {})
     for name, part in content.items():
         if _CANONICAL_NAMES.get(name) in {"status", "code"} and part is not None and not _is_status(part):
@@ -451,7 +472,10 @@ def _is_status(content: Any) -> bool:
 
 
 def _explicit_conditions(op: Op, parts: Mapping[str, Any]) -> list[VersionCondition]:
-    """Returns the preconditions that a request states explicitly, such as an If-Match field or a create function."""
+    """Returns the preconditions that a request states explicitly.
+
+    For example, an If-Match field requires a certain version, and a `create` operation requires the key to be absent.
+    """
     conditions = []
     match = _normalize_version(_get_first_present_field(parts, _MATCH_NAMES))
     if match == _ANY:

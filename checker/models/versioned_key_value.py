@@ -1,7 +1,8 @@
 """Models a key-value store with versions and conditional writes: ETags, version numbers or revisions.
 
-A history does not always reveal the version that a write created, for example after a timeout. The state then holds
-what is known about it, a lower bound and some excluded versions, until a response or a condition reveals it.
+The version that a write created can be unknown, for example after a timeout. The model then tracks what it does know,
+such as "at least 4, but not 6". A later response or conditional write may reveal the exact version.
+
 `version_field_parsing.py` parses the operations.
 """
 
@@ -119,7 +120,8 @@ class Versioned(Model):
     """A key-value store with versions: reads, and puts and deletes that may be conditional on an ETag or version \
 number.
 
-    `step` only works on the copies that `interpretations` returns, which know the layout and numbering of one history.
+    The method `step` has to know how the store records and numbers versions. `interpretations` works that out from the
+    history, and returns configured copies of the model. Call `step` only on those copies.
     """
 
     name = "versioned"
@@ -134,17 +136,21 @@ number.
         self.first_version = 1
         # True if the model can compute every version by counting: each write adds 1, and no key is ever deleted.
         self.versions_are_known = False
-        # The next four collections hold (key, version) or (key, value) pairs.
+        # Maps (key, version) to the values that were recorded with that version.
         self.values_by_version: Mapping[Hashable, set[Hashable]] = {}
-        # The versions that deletes created, in stores where a deleted key still has a version.
+        # In some stores, a deleted key still has a version. This set holds the (key, version) pairs of such keys.
         self.tombstones: set[Hashable] = set()
-        # The values of timed-out writes that no other operation read or wrote.
+        # The (key, value) pairs of indeterminate writes whose value no other operation read or wrote.
         self.unseen_values: set[Hashable] = set()
-        self.unversioned_values: set[Hashable] = set()  # Values that were written without a recorded version.
+        self.unversioned_values: set[Hashable] = set()  # The (key, value) pairs written without a recorded version.
         self.calls: dict[int, tuple[Op, VersionedCall]] = {}  # Caches the parsed form of each operation, by `id(op)`.
 
     def suits(self, history: History) -> bool:
-        """Returns whether the history clearly has versions or conditions, which a plain register would ignore."""
+        """Returns whether this model is a good guess for the history.
+
+        The answer is yes if the history clearly has conditional writes, or key versions such as ETags. A plain register
+        model would ignore both.
+        """
         functions = set(history.functions())
         if not functions <= self.functions or not _may_have_versions(history):
             return False
@@ -160,8 +166,9 @@ number.
         if any(call.outcome is CallOutcome.REFUSED and call.conditions for call in calls):
             return True
         versions = _collect_versions(calls)
-        # Without conditional writes, the only hint is the field's name. Trust just "etag" and "version": a field with
-        # another name may hold the version of a schema, of the server or of the whole store, and not of the key.
+        # The history has a field that looks like a version, but no conditional write confirms that it is one. Trust the
+        # field only if it is named "etag" or "version". Under another name, it may be the version of a schema, of the
+        # server or of the whole store.
         if layout.version_name not in {"etag", "version"} or not versions:
             return False
         is_constant = len(versions) == 1 and versions != {0}
@@ -178,7 +185,10 @@ number.
         return self
 
     def interpretations(self, history: History) -> list[Interpretation]:
-        """Lists the ways to interpret the history's versions and refusals, with the more lenient ways last.
+        """Lists the possible assumptions about how this history's store handles versions, the strictest first.
+
+        For example, versions may have to grow by exactly 1, or just have to grow. A conditional write may fail only on
+        a version mismatch, or also because of a race.
 
         Raises `ModelError` if a choice made with `--meaning` does not fit the history.
         """
@@ -208,9 +218,10 @@ number.
         return sorted(candidates, key=lambda reading: reading.is_fallback)
 
     def _candidate_layouts(self, operations: Sequence[Op]) -> Iterator[tuple[VersionLayout, list[MeaningChoice], bool]]:
-        """Yields each plausible interpretation of the history's version fields.
+        """Yields each plausible way to interpret the history's version fields.
 
-        Each item is (parser, assumptions, is_fallback). A fallback is a lenient interpretation, used as a last resort.
+        Each item has three parts: a parser for the operations, the assumptions that the parser makes, and a flag. The
+        flag is True for a less likely interpretation, which is tried only as a last resort.
         """
         for layout, choices, is_fallback in self._candidate_write_layouts(operations):
             revisions = (layout.parse_call(op).version for op in operations if op.f in READS)
@@ -233,7 +244,10 @@ number.
     def _candidate_write_layouts(
         self, operations: Sequence[Op]
     ) -> Iterator[tuple[VersionLayout, list[MeaningChoice], bool]]:
-        """Yields the possible interpretations of the version in a write request: the expected or the new one."""
+        """Yields the ways to interpret a version that is sent with a write.
+
+        It is either the version that the client expects the key to have, or the new version that the write creates.
+        """
         layout = VersionLayout(operations)
         ambiguous = [op for op in operations if layout.written_version(op) is not None]
         if not ambiguous:
@@ -243,13 +257,14 @@ number.
         if "written-version" in self.meanings:
             names = [self.meanings["written-version"]]
         elif any(call.version is not None for call in calls):
-            # The responses hold the new versions, so the version in a request must be the expected one.
+            # A version in a write request could be the old one or the new one. Here the responses report the new
+            # versions, so the requests must hold the old ones, which the clients expected to replace.
             names = ["expected"]
         else:
             names = ["expected", "new"]
-        # In a table, one row holds both request and response. So a write's version may be the one that the client
-        # expected to find, or the new one that the write created. Both are equally likely, unless a refused write has a
-        # version too: it created nothing, so its version is probably the one that the client expected.
+        # In a CSV file, one row holds both the request and the response. A write's version column could then hold the
+        # old version or the new one, and both are equally likely. The exception is a history in which rejected writes
+        # have versions. Those writes created no new version, so the column probably holds the old one.
         are_equally_likely = not layout.has_inline_versions and all(call.outcome not in _REFUSALS for call in calls)
         for name in names:
             choice = _make_meaning_choice("written-version", name)._replace(
@@ -259,7 +274,10 @@ number.
             yield VersionLayout(operations, versions_are_new=name == "new"), [choice], is_fallback
 
     def _candidate_numberings(self, layout: VersionLayout, calls: Sequence[VersionedCall]) -> list[Numbering]:
-        """Returns how the store may assign versions (by 1, increasing, or unordered), the most likely scheme first."""
+        """Returns the version numbering schemes that the store may use, the most likely one first.
+
+        For example, each write may add exactly 1 to the version, or versions may be tags without an order.
+        """
         are_numbers = all(map(is_integer, _collect_versions(calls) - {""}))
         if "version" in self.meanings:
             numbering = Numbering(self.meanings["version"])
@@ -311,10 +329,13 @@ number.
         return model
 
     def as_register(self, operations: Sequence[Op]) -> Interpretation | None:
-        """Converts the history to plain register operations without versions, which can be checked in linear time.
+        """Converts the history to plain register operations without versions, which are much faster to check.
 
-        A conditional write becomes a cas if its expected version identifies one value, and a plain write otherwise.
-        Returns None if the keys do not start empty, or if an empty value could be mistaken for a missing key.
+        A conditional write becomes a cas if the value that it replaces is known. For example, if version 3 held "a",
+        then "write b if the version is 3" becomes cas(a, b). Other writes become plain writes.
+
+        The register starts as nil, which stands for a missing key. So this returns None if the keys exist at the start.
+        It also returns None if a client wrote nil or "", because that would look like a missing key.
         """
         if self.init.exists or any(op.f in WRITES and self.calls[id(op)][1].value in {None, ""} for op in operations):
             return None
@@ -357,10 +378,10 @@ number.
         return model
 
     def _refusal_variants(self, model: Versioned, operations: list[Op]) -> Iterator[tuple[str, list[Op]]]:
-        """Yields a strict and a lenient variant of the operations.
+        """Yields a strict and a lenient variant of the operations, which differ in how they treat rejected writes.
 
-        In the strict one, a refused write proves that its condition was false. In the lenient one, a refused write that
-        overlaps another update may just have lost a race, and proves nothing.
+        In the strict variant, a rejection proves that the write's condition was false. In the lenient variant, a
+        rejection proves nothing if another update ran at the same time, because the write may just have lost a race.
         """
         updates = [op for op in operations if op.f not in READS]
         refusals = [op for op in updates if op.type == FAIL and model.observes(op)]
@@ -391,8 +412,9 @@ number.
         return call
 
     def signature(self, op: Op) -> Hashable:
-        """Returns the parts of an operation that `step` depends on. Timed-out writes with equal signatures are
-        interchangeable.
+        """Returns a hashable summary of everything about an operation that matters to this model.
+
+        Two timed-out writes with the same summary are interchangeable.
         """
         return op.f, op.key, self._canonical_call(op)
 
@@ -435,7 +457,10 @@ number.
         return self._step_write(entry, call)
 
     def _step_refusal(self, entry: VersionedEntry, op: Op, call: VersionedCall) -> VersionedEntry | None:
-        """Applies a refused operation, which is legal only if one of its conditions does not hold."""
+        """Applies a conditional request that the store rejected, such as "put if the version is 3".
+
+        The rejection is legal only if at least one of the request's conditions can be false. Otherwise returns None.
+        """
         refuting = [self._assume_condition(entry, op.key, condition, holds=False) for condition in call.conditions]
         possible = [state for state in refuting if state is not None]
         if len(possible) > 1:
@@ -493,7 +518,11 @@ number.
         return self._version_means_missing_key(version) == wants_equal
 
     def is_exclusive(self, condition: VersionCondition) -> bool:
-        """Returns whether a successful write makes its own condition false, so that a second such write must fail."""
+        """Returns whether only one of several writes with this precondition can succeed.
+
+        For example, after "write if the version is 3" succeeds, the version is no longer 3, so a second such write must
+        fail.
+        """
         return condition.test in {ConditionKind.EQUALS, ConditionKind.ABSENT}
 
     def _version_means_missing_key(self, version: Hashable) -> bool:
@@ -566,7 +595,8 @@ number.
             lowest = current.at_least
         if not isinstance(lowest, int):
             # There is no previous version number to count from. After a delete, for example, some stores restart the
-            # numbering and others continue it. So all that is known is that the new version is at least the first one.
+            # numbering and others continue it. So the new version can be any number from the store's first version (0
+            # or 1) upwards.
             return HiddenVersion(self.first_version)
         if is_same_value and not is_counter:
             return HiddenVersion(lowest)
@@ -577,9 +607,10 @@ number.
         return op.f in READS or call.outcome in _REFUSALS
 
     def _may_reveal_hidden_version(self, op: Op, call: VersionedCall) -> bool:
-        """Returns whether a read or a refused write may reveal a version that the model does not know yet.
+        """Returns whether a read or a rejected write may tell the model a version that it does not know yet.
 
-        Such an operation is not read-only, because the model records the version in its state.
+        For example, the version after a timed-out write may be unknown until a read returns it. The model then records
+        the version in its state, so that read does not count as read-only.
         """
         if self.init.value in {SpecialValue.ANYTHING, SpecialValue.ANY_VALUE} or isinstance(
             self.init.version, HiddenVersion
@@ -643,7 +674,8 @@ number.
 def is_version_field_possibly_metadata(history: History) -> bool:
     """Returns whether the history's `version` field may be unrelated metadata, such as a schema or client version.
 
-    That is possible if nothing else suggests versioning: no write has a condition, and none was refused.
+    A conditional write, such as "put if the version is 3", would show that the field is the key's version. So would a
+    write that was rejected for a version mismatch. The answer is False if the history has either.
     """
     operations = list(history)
     layout = VersionLayout(operations)
@@ -709,9 +741,9 @@ def _reads_return_what_was_written(operations: Sequence[Op]) -> bool:
 
 
 def _reads_return_collections(layout: VersionLayout, operations: Sequence[Op]) -> bool:
-    """Returns whether reads return lists or sets that no single write stored, and that must have been built up.
+    """Returns whether some read returned a list or a set that no single write stored.
 
-    This tells two meanings of `insert` apart: adding an element to a collection, and creating a key.
+    If so, `insert` probably adds an element to a collection in this history, instead of creating a key.
     """
     written = {layout.parse_call(op).value for op in operations if op.f in WRITES}
     values = (layout.parse_response(op).value for op in operations if op.f in READS)
@@ -738,7 +770,7 @@ def _only_shows_existence(op: Op, call: VersionedCall) -> bool:
 
 
 def _is_refused_without_condition(call: VersionedCall) -> bool:
-    """Returns whether the operation was refused although it has no condition."""
+    """Returns whether the store reported a failed precondition for a request that has none, such as a plain put."""
     return call.outcome is CallOutcome.REFUSED and not call.conditions
 
 
@@ -758,7 +790,7 @@ def _as_plain_failure(op: Op) -> Op:
 def _list_ignored_input(
     layout: VersionLayout, operations: Sequence[Op], calls: Sequence[VersionedCall]
 ) -> list[Ignored]:
-    """Returns the results, failures and fields that are not checked, for the verdict to list as ignored."""
+    """Returns notes that tell the user which results, failures and fields of the history were not checked."""
     ignored = []
     if not layout.uses_plain_results():
         for f in sorted({op.f for op in operations}):

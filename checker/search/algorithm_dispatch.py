@@ -1,8 +1,10 @@
-"""Runs the search algorithms on one object: in plain Python if the history is small, and compiled otherwise.
+"""Runs the linearizability searches on one key: in plain Python for a small history, and with numba for a large one.
 
-The depth-first search and the sweep are each implemented twice, because one source cannot serve both purposes. Loading
-the compiled versions takes a second, and their source is fifteen times slower than the plain versions when it is
-interpreted. The plain versions are also the reference in tests, and only the plain sweep can return a linearization.
+The depth-first and the breadth-first search are each implemented twice. The numba code takes a second to load, which is
+too long for a small history. It cannot simply run uncompiled either, because it is then fifteen times slower than the
+plain Python code.
+
+The tests use the plain Python code as their reference. The numba breadth-first search cannot return a linearization.
 """
 
 from __future__ import annotations
@@ -37,8 +39,8 @@ class ObjectSearch:
 
     It first works out, where possible, whether each indeterminate operation took effect.
 
-    If `witness` is true, a valid outcome includes a linearization. If `large` is true, the numba-compiled searches are
-    used. A caller may set `compiled` to None to force the plain Python searches.
+    If `witness` is true, a valid outcome includes a linearization. If `large` is true, the searches are compiled with
+    numba. A caller can switch back to plain Python later by setting the attribute `compiled` to None.
     """
 
     def __init__(self, problem: Problem, meter: BudgetMeter, *, witness: bool = True, large: bool = False) -> None:
@@ -76,7 +78,7 @@ class ObjectSearch:
 
     @property
     def has_info_ops(self) -> bool:
-        """Checks whether any indeterminate operation remains whose outcome could not be inferred."""
+        """Returns whether the search still has to decide, for some indeterminate operation, if it took effect."""
         return bool((self.arrays.returned == NEVER).any())
 
     @property
@@ -88,7 +90,11 @@ class ObjectSearch:
         return bool(open_counts.max(initial=0) > SLOT_COUNT)
 
     def check_info_ops(self) -> Outcome:
-        """Returns Invalid if a value was observed before its only writer, an indeterminate operation, was invoked."""
+        """Looks for a value that was read before its only write began, where that write is indeterminate.
+
+        Returns `Invalid` if there is such a value. Otherwise returns `GaveUp`, because this test cannot prove a history
+        valid.
+        """
         return self._refutation or GaveUp("no value was observed before its writer was invoked")
 
     def check_zones(self) -> Outcome:
@@ -100,7 +106,10 @@ class ObjectSearch:
     def run_depth_first(
         self, meter: BudgetMeter, limit: int, *, oldest_first: bool = False, patience: int = NO_LIMIT
     ) -> Outcome:
-        """Runs the depth-first search, which gives up after `limit` nodes or `patience` nodes without progress."""
+        """Runs the depth-first search.
+
+        The search gives up after visiting `limit` nodes in total, or `patience` nodes in a row without progress.
+        """
         if not self.compiled:
             return depth_first.run_depth_first_search(
                 self._plain_problem, meter, limit, oldest_first=oldest_first, patience=patience
@@ -113,7 +122,7 @@ class ObjectSearch:
         return self._to_outcome(result)
 
     def run_sweep(self, meter: BudgetMeter, limit: int, *, width: int = 0, relaxed: bool = False) -> Outcome:
-        """Runs the breadth-first search. Gives up if one event leaves more than `limit` partial linearizations."""
+        """Runs the breadth-first search. Gives up if it must track more than `limit` possible orders at once."""
         if relaxed and not (self.compiled and self.arrays.has_assignment_form):
             limit = min(limit, _MAX_RELAXED_CONFIGURATIONS)
         if self.compiled:

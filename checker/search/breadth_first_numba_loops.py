@@ -1,21 +1,16 @@
 """Implements the inner loops of the breadth-first linearizability search, in a form that numba can compile.
 
-`compiled_breadth_first_search.py` allocates the arrays and calls these loops.
+The search goes through the history event by event, and keeps a set of search states. Each search state describes one
+way to linearize the operations so far. `breadth_first_search.py` has the same algorithm in plain Python, and explains
+why it is correct. `encode_operations_as_integers.py` lists the pruning rules. `compiled_breadth_first_search.py`
+allocates the arrays and calls these loops.
 
-This is the algorithm of `breadth_first_search.py`, which defines configurations and explains why the sweep is exact.
-`encode_operations_as_integers.py` lists the numbered reductions. Each reduction is restated here at the code that
-relies on it.
+An operation is *open* from its invocation until its return. While it is open, it has a small, reusable number called
+its *slot*. A set of open operations is stored as a bit mask, in which bit i stands for the operation in slot i. The
+loops visit such a set with `lowest_set_bit(mask)`, and then clear that bit with `mask &= mask - 1`.
 
-When the compiled code cannot continue, it returns a status and may be called again. The next call either restarts the
-current event, or resumes with the partial linearization (path) that was being extended. Extending a path twice is
-harmless, because the extensions from the first attempt are recognized as duplicates.
-
-An operation is *open* from its invocation to its return. During that time it has a *slot*, a small number that is
-reused afterwards. A set of open operations is stored as a bit mask, with bit i for the operation in slot i. The loops
-visit the members of such a set with `lowest_set_bit(mask)`, followed by `mask &= mask - 1`, which clears that bit.
-
-A *move* is a column of `SweepMemory.moves`. The first `SLOT_COUNT` columns belong to the slots of the open operations.
-Each further column belongs to a *group*, which consists of identical indeterminate (info) operations.
+Indeterminate operations never return, so they get no slot. Identical ones, such as several timed-out write(1), form a
+*group* and are only counted.
 """
 
 from __future__ import annotations
@@ -37,61 +32,79 @@ from .numba_helpers import (
 )
 
 # The compiled functions return one of these status codes.
+#
+# If the search stops early, the caller may deal with the cause and call it again. Some work may then be repeated. That
+# is harmless, because the search drops duplicate search states.
 CONTINUE = 0  # An inner function completed its work. The entry point never returns this status.
 FINISHED = 1  # All requested events were processed.
-# An operation returned but cannot be linearized. The search states from before that return are left unchanged.
+# No valid order includes the operation that just returned, so the search has failed. The arrays still hold the search
+# states from before this return.
 IMPOSSIBLE = 2
-MISSING_TRANSITION = 3  # The caller must ask the model for the next state after (MISSING_STATE, MISSING_CLASS).
+# The search needs a result of the model that is not cached yet. The caller must compute it in Python, for the state and
+# the operation stored in `scalars[MISSING_STATE]` and `scalars[MISSING_CLASS]`.
+MISSING_TRANSITION = 3
 PAUSED = 4  # The sweep paused so that the caller can check the budget.
 OUT_OF_SLOTS = 5  # More than SLOT_COUNT operations are open.
 OUT_OF_ROWS = 6  # The array of search states is full.
-# A new kind of indeterminate operation, such as the first timed-out write(7), found no free column in `moves`.
+# There are too many different indeterminate operations to track. Each distinct one, such as a timed-out write(7), needs
+# a column in the array `SweepMemory.moves`.
 OUT_OF_GROUPS = 7
-COUNTER_OVERFLOW = 8  # A search state would use more than MAX_COUNTER interchangeable indeterminate operations.
+# The search tried to linearize more than MAX_COUNTER identical indeterminate operations, and cannot count that many.
+COUNTER_OVERFLOW = 8
 
-# Row indices of the array `SweepInput.by_class`, which has one column per class of interchangeable operations.
-OPEN_UPDATES = 0  # This row holds the bit mask of the running updates of one kind, such as all running write(3).
-# The column of `SweepMemory.moves` that tracks this class's indeterminate operations, or NONE if it has none.
+# Row indices of the array `SweepInput.by_class`. The array has one column per class, which is a set of identical
+# operations such as all write(3).
+OPEN_UPDATES = 0  # For each distinct update, such as write(3): a bit mask of the calls that are still running.
+# Identical indeterminate operations, such as all timed-out write(3), share one column of `SweepMemory.moves`. This row
+# holds the index of that column, or NONE if there is no such column.
 GROUP_MOVE = 1
 BY_CLASS_ROWS = 2
 
 # Column indices of the array `SweepMemory.rows`, in which each row is one search state (configuration).
 STATE = 0
 DONE = 1  # This column holds the bit mask of the open operations that are linearized.
-# This column holds the bit mask of the running writes that can still be inserted just before a write in the past.
-# That other write then overwrites them at once, so the insertion changes nothing that any operation has seen.
+# This column holds a bit mask of the running writes that may already have happened without anyone seeing them.
+#
+# For example, suppose that the search linearizes write(2) while write(1) is running. Then write(1) could have happened
+# just before write(2) and been overwritten at once. So write(1) is "hideable": the search can later count it as done
+# without changing the register's value.
 HIDEABLE = 2
-UNOBSERVED = 3  # 1 if a partial linearization in the queue ends with an update whose effect no operation has seen yet.
+# This column holds a flag. It is set if the order built so far ends with a plain write or an indeterminate update whose
+# value nothing has read yet.
+UNOBSERVED = 3
 NEXT = 4  # The index of the next row in a linked list of rows.
 # The columns from here on count how many indeterminate operations of each kind the search state has linearized.
 USED = 5
-# To save memory, two columns double as scratch space while the search states after a return are thinned out.
-# One then marks the redundant states. The other holds the total of linearized indeterminate operations.
+# To save memory, two columns of `SweepMemory.rows` get a second use while the search discards redundant search states.
+# _IS_DOMINATED marks a state to discard. _TOTAL_USED counts the indeterminate operations that a state has linearized.
 _IS_DOMINATED = UNOBSERVED
 _TOTAL_USED = NEXT
 
 # Row indices of the array `SweepMemory.moves`, which describes the operations that could be linearized next.
-# It has one column per open operation, followed by one per group of interchangeable indeterminate operations.
-CLASS = 0  # The operation's class number (all write(3) share one, for example), or NONE if the column is unused.
+#
+# Each of the first `SLOT_COUNT` columns describes one running operation. Each further column describes a group of
+# identical indeterminate operations. A variable named `move` holds a column index.
+CLASS = 0  # An ID that identical operations share, such as all calls of write(3). It is NONE in an unused column.
 RETURN = 1  # The position of an open operation's return.
-# This row holds the bit mask of the running updates that do the same as the column's operation but return earlier, and
-# so are linearized first.
+# For each update, a bit mask of the running updates that must be linearized before it. Two concurrent calls of write(1)
+# are interchangeable, so the search saves work by putting the call that returns earlier first.
 GOES_AFTER = 2
 KIND = 3  # For indeterminate operations: whether they are plain writes or other updates, as an `OpKind`.
-# How many indeterminate operations of this kind have been invoked so far.
-# Those that all search states have already linearized are subtracted, because they offer no choice any more.
+# How many calls of one indeterminate operation, such as a timed-out write(1), have been invoked so far. Calls that are
+# linearized in every order that the search still considers are no longer counted.
 AVAILABLE = 4
 MOVE_ROWS = 5
 
 NO_MOVE = -1
 
-# Row indices of the array `SweepMemory.states`, which tracks the operations that expect each value of a register.
-# The array has one column per model state, and is used only for register-like models.
-# Values that no remaining read or cas expects are indistinguishable, so they all share one extra last column.
-REQUIRED_BY_OPEN = 0  # This row holds the bit mask of the open operations that require the state.
-# How many of the indeterminate operations invoked so far expect this value, as cas(1, 2) expects 1.
+# Row indices of the array `SweepMemory.states`, which is used only for registers and similar models.
+#
+# The array tracks which operations expect each register value. For example, a read of 1 expects the value 1. There is
+# one column per value, and one last column for all values that no operation expects any more.
+REQUIRED_BY_OPEN = 0  # A bit mask of the running operations that expect the register to hold a given value.
+# How many of the indeterminate operations invoked so far expect a given value. For example, cas(1, 2) expects 1.
 REQUIRED_BY_INFO = 1
-REQUIRED_BY_FUTURE = 2  # How many operations later in the history expect this value, as a read of 1 expects 1.
+REQUIRED_BY_FUTURE = 2  # How many operations later in the history expect this value. For example, cas(1, 2) expects 1.
 STATE_ROWS = 3
 
 # Indices into the array `SweepMemory.scalars` for the settings that the Python caller provides.
@@ -104,23 +117,23 @@ DOMINANCE = 4
 MERGING = 5
 RELAXED = 6  # 1 for an approximate search, in which one indeterminate operation may take effect any number of times.
 BEAM_WIDTH = 7  # The number of search states that a beam search keeps, or 0 for an exhaustive search.
-CAPACITY = 8  # The maximum number of search states that can be held between two events.
-# Indices into `SweepMemory.scalars` for the progress of the sweep. Each comment describes the entry at that index.
+CAPACITY = 8  # The maximum number of partial linearizations that the search can carry from one event to the next.
+# The next entries of the array `SweepMemory.scalars` record how far the search has got.
 EVENT = 9  # This entry holds the index of the current event.
 PHASE = 10  # How far the current return event has been processed: NOT_STARTED, _EXTENDING or _PRUNING.
 FRONTIER_SIZE = 11
-REACHED_COUNT = 12  # The number of search states found so far that are possible after the current return event.
+REACHED_COUNT = 12  # How many ways to linearize the returning operation the search has found so far.
 QUEUE_SIZE = 13
 CURSOR = 14  # The index of the next search state to process, so that the search can resume after a pause.
 GENERATION = 15  # Hash table entries carry this number, so incrementing it empties the hash tables at no cost.
 STEPS = 16  # The steps taken in this call of `run_frontier_sweep`.
-# Indices into `SweepMemory.scalars`. The entry at each of these indices is a bit mask of open operations: all of them,
-# the read-only ones, and the writes that ignore the old state (blind writes).
+# Indices of three bit masks in `SweepMemory.scalars`. OPEN has all running operations, and READERS has the running
+# reads. BLIND_WRITES has the running writes that ignore the old value.
 OPEN = 17
 READERS = 18
 BLIND_WRITES = 19
-# The entry at this index is the bit mask of the open operations that are legal in every state. It is used only for
-# register-like models.
+# The entry at this index is a bit mask of the running operations that are always legal, such as plain writes. It is
+# used only for registers and similar models.
 UNCONDITIONAL = 20
 # Indices into `SweepMemory.scalars` that tell the caller which state transition the model must compute.
 MISSING_STATE = 21
@@ -199,8 +212,8 @@ def run_frontier_sweep(
 
     After about `max_steps` steps it returns PAUSED, and the next call resumes there.
 
-    Callers must not pass `source_checksum`. It exists because its default value changes with the source files, and that
-    makes numba recompile this function instead of loading outdated code from its cache.
+    Do not pass `source_checksum`. Its default value changes whenever the source files change, which stops numba from
+    loading outdated code from its cache.
     """
     scalars, events, returned = memory.scalars, inputs.events, inputs.returned
     scalars[STEPS] = 0
@@ -216,7 +229,8 @@ def run_frontier_sweep(
         if status != CONTINUE:
             return status
         scalars[EVENT] += 1
-        # Most events take one pass over the current search states. Charge one budget step per 16 of them.
+        # Add to the work counter, which decides when the search pauses. Handling an event takes longer if there are
+        # more search states, so count 1 per event, plus 1 per 16 search states.
         scalars[STEPS] += 1 + (scalars[FRONTIER_SIZE] >> 4)
         if scalars[STEPS] >= max_steps:
             return PAUSED
@@ -228,7 +242,10 @@ def run_frontier_sweep(
 
 @compile_numba_helper
 def _process_invocation(inputs: SweepInput, memory: SweepMemory, index: int) -> int:
-    """Processes the invocation of an operation that later returns, and assigns it a bit (slot) in the bit masks."""
+    """Processes the invocation of an operation that later returns.
+
+    Sets of running operations are stored as bit masks. The new operation gets the lowest free bit, called its slot.
+    """
     scalars, moves = memory.scalars, memory.moves
     if scalars[OPEN] == (1 << SLOT_COUNT) - 1:
         return OUT_OF_SLOTS
@@ -261,10 +278,12 @@ def _process_invocation(inputs: SweepInput, memory: SweepMemory, index: int) -> 
 
 @compile_numba_helper
 def _linearize_new_reader(memory: SweepMemory, slot: int) -> bool:
-    """Linearizes a newly invoked read at once, in every search state that matches the read's result.
+    """Linearizes a newly invoked read immediately, in every search state whose value matches the read's result.
 
-    This loses no linearization, because a read does not change the state. Returns False, and changes nothing, if the
-    model must first compute a state transition.
+    Waiting would gain nothing, because a read does not change the value.
+
+    Returns False, and changes nothing, if a result of the model is not in the cache. The Python caller must then add
+    it.
     """
     scalars, rows = memory.scalars, memory.rows
     frontier_size = scalars[FRONTIER_SIZE]
@@ -281,9 +300,10 @@ def _linearize_new_reader(memory: SweepMemory, slot: int) -> bool:
 
 @compile_numba_helper
 def _order_within_class(by_class: Int64Array, moves: Int64Array, op_class: int, slot: int) -> None:
-    """Records the order in which a newly invoked update and its equivalent running updates must be linearized.
+    """Fixes the order between a newly invoked update and the identical updates that are still running.
 
-    For example, of two concurrent write(1), the one that returns first goes first. Indeterminate operations go last.
+    For example, if two calls of write(1) overlap, the call that returns first is linearized first. A call that timed
+    out is linearized last.
     """
     bit = 1 << slot
     others = by_class[OPEN_UPDATES, op_class]
@@ -350,10 +370,10 @@ def _process_info_op(inputs: SweepInput, memory: SweepMemory, index: int) -> int
 
 @compile_numba_helper
 def _process_return(inputs: SweepInput, memory: SweepMemory, index: int, max_steps: int) -> int:
-    """Processes a return event: computes all search states in which the returning operation is linearized.
+    """Processes a return event: finds all search states in which the operation that returned is linearized.
 
-    These replace the current search states. It is enough to try the sequences of open operations that end in the
-    returning one (just-in-time linearization, Lowe 2017).
+    These become the current search states. The search only tries sequences of running operations that end with the
+    returned one. This is enough, and is known as just-in-time linearization (Lowe 2017).
     """
     scalars, rows = memory.scalars, memory.rows
     slot = inputs.slot_of_op[index]
@@ -405,7 +425,7 @@ def _clear_if_done_everywhere(scalars: Int64Array, rows: Int64Array, slot: int) 
 def _discard_used_info_ops(memory: SweepMemory, by_class: Int64Array) -> None:
     """Stops tracking the indeterminate operations that all search states have already linearized.
 
-    They offer the search no choice any more. A group with no operations left frees its column of `moves`.
+    The search has nothing left to decide about these operations, and forgetting them frees space in `memory.moves`.
     """
     scalars, rows, moves = memory.scalars, memory.rows, memory.moves
     for move in range(SLOT_COUNT, moves.shape[1]):
@@ -432,7 +452,10 @@ def _discard_used_info_ops(memory: SweepMemory, by_class: Int64Array) -> None:
 
 @compile_numba_helper
 def _start_closure(memory: SweepMemory, target: int) -> bool:
-    """Starts to process a return event by queueing the current search states. Returns False if the arrays are full."""
+    """Queues the partial linearizations that still have to be extended to include the returning operation.
+
+    Those that already include it are saved for the next event. Returns False if there is no room to store them all.
+    """
     scalars, rows = memory.scalars, memory.rows
     bit = 1 << target
     scalars[GENERATION] += 1
@@ -444,8 +467,9 @@ def _start_closure(memory: SweepMemory, target: int) -> bool:
         if not done & bit:
             if not _enqueue_path(memory, state, done, hideable, 0, row, NO_MOVE):
                 return False
-            # If the returning write is HIDEABLE, there is a second option: insert it just before a concurrent write.
-            # That write overwrites it at once, so the operation counts as linearized and the state stays the same.
+            # The returning write may also have happened earlier, and been overwritten at once by a concurrent write.
+            # The mask `hideable` lists the writes for which this is possible. For those, also record a search state in
+            # which the write is linearized but the register keeps its value.
             if not hideable & bit:
                 continue
         if not _record_reached_configuration(memory, state, done | bit, hideable, bit, row, NO_MOVE):
@@ -475,12 +499,16 @@ def _extend_queued_paths(memory: SweepMemory, target: int, max_steps: int) -> in
 
 @compile_numba_helper
 def _extend_path(memory: SweepMemory, row: int, target: int) -> int:
-    """Tries each candidate as the next operation of a partial linearization: open updates, then indeterminate ones."""
+    """Tries every way to add one more update to a partial linearization.
+
+    Updates that are still running are tried first, and then updates with an unknown outcome.
+    """
     scalars, rows, moves = memory.scalars, memory.rows, memory.moves
     candidates = scalars[OPEN] & ~rows[row, DONE] & ~scalars[READERS]
     if rows[row, UNOBSERVED]:
-        # The last update has not been seen by any operation, so do not overwrite it with a plain write now.
-        # No order is lost: a write that is overwritten unseen can be inserted afterwards (see HIDEABLE).
+        # Do not try to overwrite a value that nothing has read yet. For example, skip write(2) directly after write(1).
+        # This loses no valid order, because the search also tries write(2) alone, and can later insert write(1) just
+        # before it.
         candidates &= ~scalars[BLIND_WRITES]
     updates = _filter_legal_slots(memory, rows[row, STATE], candidates)
     if updates == UNKNOWN:
@@ -506,7 +534,10 @@ def _extend_path(memory: SweepMemory, row: int, target: int) -> int:
 
 @compile_numba_helper
 def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
-    """Appends one operation (`move`) to a partial linearization and stores it, unless it is illegal or pruned."""
+    """Tries to extend a partial linearization by one operation (`move`), and stores the result.
+
+    Nothing is stored if the operation is illegal at this point, or if a pruning rule shows that it need not be tried.
+    """
     scalars, rows, moves = memory.scalars, memory.rows, memory.moves
     state, done, hideable = rows[row, STATE], rows[row, DONE], rows[row, HIDEABLE]
     is_info = move >= SLOT_COUNT
@@ -518,12 +549,12 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
         bit = 1 << move
         is_blind = scalars[BLIND_WRITES] & bit != 0
         is_unobserved = is_blind
-    # Of two equivalent updates, such as two write(1), the one that returns earlier is linearized first.
-    # An indeterminate operation never returns, so it waits for all running operations that do the same.
-    # Trying only this one order loses nothing if the two updates could swap places in any linearization.
-    # That may not hold if only the earlier one can still be inserted before a past write (it is HIDEABLE).
-    # In that case this update does not wait, so both orders are tried.
+    # Identical updates can usually swap places, so try them in only one order. For example, if calls A and B are both
+    # write(1) and A returns first, then B waits until A is linearized. A call that timed out never returns, so it goes
+    # last.
     must_go_first = moves[GOES_AFTER, move] & ~done
+    # Exception: B need not wait if A may already have happened and been overwritten, but B cannot have. The two calls
+    # cannot simply swap places then, so both orders must be tried.
     if not hideable & bit:
         must_go_first &= ~hideable
     if must_go_first:
@@ -538,12 +569,17 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
     if is_blind:
         next_hideable |= scalars[BLIND_WRITES] & ~next_done
     if is_info and next_state == state and next_hideable == hideable:
-        # Skip an indeterminate operation that leaves the state as it is and makes no further write HIDEABLE.
-        # The second condition is needed. Suppose that a register holds 1, that write(2), cas(1, 3) and an indeterminate
-        # write(1) are concurrent, and that a later read returns 3. The only valid order is write(2), write(1), cas(1,
-        # 3). The search finds this order by applying write(1) first, although the register already holds 1. That makes
-        # write(2) HIDEABLE, so write(2) can later be inserted just before write(1).
+        # Skip an indeterminate operation that changes neither the value nor the mask `hideable`. That mask lists the
+        # running writes that may already have happened and been overwritten.
+        #
+        # A write that keeps the value can still be needed to overwrite a concurrent write. For example, a register
+        # holds 1, and three calls overlap: write(2), cas(1, 3) and a timed-out write(1). A later read returns 3. The
+        # only valid order is write(2), write(1), cas(1, 3). The search finds it by applying write(1) first, which adds
+        # write(2) to `hideable`.
         return CONTINUE
+    # Skip a plain write or an indeterminate update if nothing could read its value next. This loses no valid order. The
+    # write can still be inserted later, just before the write that overwrites it. The indeterminate update can be left
+    # out entirely.
     if is_unobserved and move != target:
         has_observer = _can_any_op_observe_state(memory, next_state, done)
         if has_observer == UNKNOWN:
@@ -552,7 +588,7 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
             return CONTINUE
     if is_info and _get_used_info_op_count(rows, row, move - SLOT_COUNT) == MAX_COUNTER:
         return COUNTER_OVERFLOW
-    # Linearize at once every running read that matches the new state.
+    # If a running read returned the new value, linearize that read right away.
     readers = _filter_legal_slots(memory, next_state, scalars[READERS] & ~next_done)
     if readers == UNKNOWN:
         return MISSING_TRANSITION
@@ -571,12 +607,9 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
 
 @compile_numba_helper
 def _can_any_op_observe_state(memory: SweepMemory, state: int, done: int) -> int:
-    """Returns 1 if some read, cas or other operation that depends on the state is legal next in `state`, and else 0.
+    """Returns 1 if an operation that looks at the value, such as a read or a cas, could come next. Otherwise returns 0.
 
-    The search uses this to avoid trying a write that nothing would see. No linearization is lost: an unseen write can
-    be inserted later, just before the write that overwrites it, or be left out if it is indeterminate.
-
-    Returns UNKNOWN if the model must first compute a state transition.
+    Returns UNKNOWN if the Python caller must first compute a state transition that is not cached yet.
     """
     scalars, moves = memory.scalars, memory.moves
     observers = _filter_legal_slots(memory, state, scalars[OPEN] & ~done & ~scalars[BLIND_WRITES])
@@ -598,9 +631,10 @@ def _can_any_op_observe_state(memory: SweepMemory, state: int, done: int) -> int
 
 @compile_numba_helper
 def _look_up_transition(memory: SweepMemory, state: int, op_class: int) -> int:
-    """Returns the model's state after an operation of `op_class` in `state`, from the cached transitions.
+    """Looks up the state that follows when an operation is applied to `state`, in the cache of the model's results.
 
-    On a cache miss this returns UNKNOWN, and notes both arguments so that the Python caller can ask the model.
+    `op_class` is a number that identifies the operation, such as write(3). On a cache miss, this returns UNKNOWN and
+    saves both arguments, so that the Python caller can ask the model.
     """
     next_state = look_up_next_state(memory.steps, state, op_class)
     if next_state == UNKNOWN:
@@ -611,9 +645,9 @@ def _look_up_transition(memory: SweepMemory, state: int, op_class: int) -> int:
 
 @compile_numba_helper
 def _filter_legal_slots(memory: SweepMemory, state: int, slots: int) -> int:
-    """Returns the bit mask of those open operations in the mask `slots` that are legal in `state`.
+    """Takes a bit mask of running operations (`slots`), and returns the mask of those that are legal in `state`.
 
-    Returns UNKNOWN if the model must first compute a state transition.
+    Returns UNKNOWN if the Python caller must first ask the model about one of the operations.
     """
     if memory.scalars[HAS_ASSIGNMENT_FORM]:
         return int(slots & (memory.states[REQUIRED_BY_OPEN, state] | memory.scalars[UNCONDITIONAL]))
@@ -637,7 +671,7 @@ def _filter_legal_slots(memory: SweepMemory, state: int, slots: int) -> int:
 def _record_reached_configuration(
     memory: SweepMemory, state: int, done: int, hideable: int, target_bit: int, parent: int, move: int
 ) -> bool:
-    """Stores a search state in which the returning operation has taken effect. Duplicates are skipped.
+    """Saves a search state that the search will continue from after the current return event. Skips duplicates.
 
     Returns False if the array of search states is full.
     """
@@ -646,8 +680,8 @@ def _record_reached_configuration(
         return False
     row = scalars[CAPACITY] + scalars[REACHED_COUNT]
     done &= ~target_bit
-    # A register's value matters only while some remaining operation expects to see it.
-    # All values that no remaining operation expects are therefore replaced by one, so that more search states coincide.
+    # If no remaining read or cas expects the register's value, replace the value with a shared placeholder. Search
+    # states that differ only in such values then become duplicates, so fewer are kept.
     if scalars[MERGING] and not _is_state_still_required(memory.states, state, done):
         state = memory.states.shape[1] - 1
     _write_row(scalars, rows, row, state, done, hideable & ~target_bit, 0, parent, move)
@@ -658,7 +692,7 @@ def _record_reached_configuration(
 
 @compile_numba_helper
 def _is_state_still_required(states: Int64Array, state: int, done: int) -> bool:
-    """Checks whether any operation that may still be linearized needs to see this state."""
+    """Returns whether a read or cas that is not linearized yet expects the register to hold the value `state`."""
     return bool(
         states[REQUIRED_BY_FUTURE, state] or states[REQUIRED_BY_INFO, state] or states[REQUIRED_BY_OPEN, state] & ~done
     )
@@ -668,11 +702,11 @@ def _is_state_still_required(states: Int64Array, state: int, done: int) -> bool:
 def _enqueue_path(
     memory: SweepMemory, state: int, done: int, hideable: int, unobserved: int, parent: int, move: int
 ) -> bool:
-    """Queues a partial linearization (a path) to be extended later. Returns False if the queue is full.
+    """Queues a partial linearization to be extended later, unless it is redundant. Returns False if the queue is full.
 
-    The path is dropped if the queue has one that differs only by having linearized no more indeterminate operations of
-    any kind, because that one can do everything that this one can. This also cuts off useless loops, such as switching
-    back and forth between timed-out write(1) and write(2).
+    For example, suppose that two partial linearizations are alike, except that one has used up an extra timed-out
+    write. That one is redundant, because it has fewer options left. This rule also stops useless loops, such as
+    alternating between a timed-out write(1) and a timed-out write(2).
     """
     scalars, rows, hash_tables = memory.scalars, memory.rows, memory.hash_tables
     row = 2 * scalars[CAPACITY] + scalars[QUEUE_SIZE]
@@ -683,7 +717,8 @@ def _enqueue_path(
     if head != NONE:
         if _is_redundant_path(scalars, rows, head, row):
             return True
-        # Link the new row in second place, behind `head`, so that the hash table's pointer to `head` stays valid.
+        # Insert the new entry into the linked list right after `head`. The hash table points to `head`, so `head` must
+        # stay first.
         rows[row, NEXT] = rows[head, NEXT]
         rows[head, NEXT] = row
     else:
@@ -694,11 +729,12 @@ def _enqueue_path(
 
 @compile_numba_helper
 def _is_redundant_path(scalars: Int64Array, rows: Int64Array, other: int, row: int) -> bool:
-    """Checks whether the search path `row` is made redundant by a path in the linked list that starts at `other`.
+    """Returns whether the partial linearization `row` can be dropped, because the queue has one that is as good.
 
-    The paths in the list differ from `row` only in how many indeterminate operations they have used. A path that has
-    used at most as many in every group makes `row` redundant. If that pruning rule is switched off, only
-    an identical path does.
+    `other` starts a linked list of entries that differ from `row` only in which indeterminate operations they include.
+    An entry is as good if it includes only a subset of those in `row`, because it can still add the rest later.
+
+    If the setting FEWEST_USED is off, only an exact duplicate counts.
     """
     while other != NONE:
         if scalars[FEWEST_USED]:
@@ -746,18 +782,16 @@ def _write_row(
     parent: int,
     move: int,
 ) -> None:
-    """Fills `rows[row]` with a new search state: the one in `rows[parent]`, extended by the operation `move`.
-
-    The caller has computed all fields except the counts of linearized indeterminate operations. These are copied from
-    the parent. If `move` is indeterminate, its count grows by one, except in the approximate search (RELAXED), which
-    lets such an operation take effect any number of times.
-    """
+    """Stores a new search state in `rows[row]`. It extends the search state `rows[parent]` by the operation `move`."""
     rows[row, STATE] = state
     rows[row, DONE] = done
     rows[row, HIDEABLE] = hideable
     rows[row, UNOBSERVED] = unobserved
+    # Copy the parent's counts of how many indeterminate operations have been linearized.
     for word in range(USED, rows.shape[1]):
         rows[row, word] = rows[parent, word]
+    # An indeterminate operation can take effect only once, so record that it has been used. The approximate search
+    # (RELAXED) skips this step, because it lets such an operation take effect any number of times.
     if move >= SLOT_COUNT and not scalars[RELAXED]:
         _add_to_used_info_op_count(rows, row, move - SLOT_COUNT, 1)
 
@@ -770,7 +804,10 @@ def _copy_row(rows: Int64Array, source: int, destination: int) -> None:
 
 @compile_numba_helper
 def _are_rows_equal(rows: Int64Array, row: int, other: int, end_column: int) -> bool:
-    """Checks whether two rows are equal in all columns before `end_column`, except for NEXT."""
+    """Returns whether two search states, each a row of `rows`, are equal in all columns before `end_column`.
+
+    The column NEXT is ignored, because it is only a linked-list pointer.
+    """
     for column in range(NEXT):
         if rows[row, column] != rows[other, column]:
             return False
@@ -782,7 +819,10 @@ def _are_rows_equal(rows: Int64Array, row: int, other: int, end_column: int) -> 
 
 @compile_numba_helper
 def _get_used_info_op_count(rows: Int64Array, row: int, group: int) -> int:
-    """Returns how many operations from a group of interchangeable indeterminate ones a search state has linearized."""
+    """Returns how many indeterminate operations of one kind (`group`) the search state `row` has linearized.
+
+    For example, one kind is all timed-out calls of write(1).
+    """
     word = rows[row, USED + group // COUNTERS_PER_WORD]
     return int((word >> (group % COUNTERS_PER_WORD * _COUNTER_BITS)) & MAX_COUNTER)
 
@@ -798,16 +838,16 @@ def _add_to_used_info_op_count(rows: Int64Array, row: int, group: int, count: in
 
 @compile_numba_helper
 def _has_used_no_more_info_ops(rows: Int64Array, row: int, other: int) -> bool:
-    """Compares two search states by how many indeterminate operations of each kind they have linearized.
+    """Returns whether search state `other` has linearized all the indeterminate operations that state `row` has.
 
-    Returns True if no count of `row` exceeds that of `other`.
-
-    One subtraction compares the four 16-bit counters in a 64-bit word. For each counter, it computes 0x8000 + (the
-    count of `other`) - (the count of `row`). Counts are below 0x8000, so the result is positive and never borrows from
-    the next counter. The result keeps its top bit, 0x8000, unless `row` has the larger count.
+    Identical operations are only counted. For example, if `row` has linearized two timed-out calls of write(1), then
+    `other` needs at least two.
     """
     top_bits = uint64(_COUNTER_TOP_BITS)
     for word in range(USED, rows.shape[1]):
+        # Each 64-bit word packs four 16-bit counters, and one subtraction compares all four. To compare counts a and b,
+        # compute 0x8000 + a - b. The top bit (0x8000) stays set exactly if a >= b. Counts are below 0x8000, so the
+        # subtraction never borrows from the next counter.
         if ((uint64(rows[other, word]) | top_bits) - uint64(rows[row, word])) & top_bits != top_bits:
             return False
     return True
@@ -822,11 +862,15 @@ def _dominates(scalars: Int64Array, rows: Int64Array, strong: int, weak: int) ->
     """
     done, hideable, weak_done = rows[strong, DONE], rows[strong, HIDEABLE], rows[weak, DONE]
     differing = done ^ weak_done
-    # Where only one of the two has linearized an operation, that must be a write that `strong` can still insert into
-    # the past (HIDEABLE), or a read that `strong` has linearized.
+    # To replace the search state `weak`, the state `strong` must have linearized the same operations, with two
+    # exceptions:
+    # - `strong` may have linearized extra reads.
+    # - `strong` may lack a write that it can still insert earlier, just before another write that overwrites it.
     if differing & ~((differing & hideable & ~done) | (differing & done & scalars[READERS])):
         return False
-    # Of the writes that neither has linearized, each that is HIDEABLE in `weak` must be HIDEABLE in `strong` too.
+    # To replace the search state `weak`, the state `strong` must keep all its options. One option is to insert a
+    # running write earlier, just before a write that overwrites it (HIDEABLE). Check this for each write that neither
+    # state has linearized.
     if rows[weak, HIDEABLE] & ~weak_done & ~done & ~hideable:
         return False
     return _has_used_no_more_info_ops(rows, strong, weak)
@@ -836,10 +880,12 @@ def _dominates(scalars: Int64Array, rows: Int64Array, strong: int, weak: int) ->
 def _drop_dominated_configurations(
     scalars: Int64Array, rows: Int64Array, hash_tables: Int64Array, max_steps: int
 ) -> bool:
-    """Removes redundant search states. One is redundant if another allows all the same future orders of operations.
+    """Removes redundant search states.
 
-    Only search states with the same model state are compared; they share a linked list. Returns False if it is time to
-    check the budget. The next call then resumes at CURSOR.
+    A search state A is redundant if every order of the remaining operations that works from A also works from another
+    search state.
+
+    Returns False if it paused so that the caller can check the budget. The next call continues where this one stopped.
     """
     if scalars[REACHED_COUNT] < 2:
         return True
@@ -851,6 +897,8 @@ def _drop_dominated_configurations(
         if scalars[STEPS] >= max_steps:
             return False
         row = start + scalars[CURSOR]
+        # A search state can make another one redundant only if the object has the same value in both. So use the hash
+        # table to find the linked list of the search states that have this value.
         bucket = hash_int(rows[row, STATE]) & mask
         head = NONE
         while hash_tables[_REACHED_TABLE, bucket] >> _ROW_BITS == generation:
@@ -863,7 +911,7 @@ def _drop_dominated_configurations(
         if not _mark_dominated_configurations(scalars, rows, row, head):
             hash_tables[_REACHED_TABLE, bucket] = generation << _ROW_BITS | row
         scalars[CURSOR] += 1
-        # The comparison is true for every 16th search state, so the budget is charged one step per 16 of them.
+        # Add 1 to the work counter for every 16 rows processed. The counter decides when the search pauses.
         scalars[STEPS] += scalars[CURSOR] & 15 == 0
     destination = start
     for row in range(start, end):
@@ -877,10 +925,10 @@ def _drop_dominated_configurations(
 
 @compile_numba_helper
 def _mark_dominated_configurations(scalars: Int64Array, rows: Int64Array, row: int, other: int) -> bool:
-    """Marks redundant search states, by comparing `row` with those in the linked list that starts at `other`.
+    """Compares the partial linearization `row` with those in a linked list, and marks any that are redundant.
 
-    A search state is redundant (dominated) if another one allows every order of the remaining operations that it
-    allows. Returns True if `row` itself is redundant.
+    A is redundant if there is a B that can be continued in every way that A can. The list starts at `other`. Returns
+    True if `row` itself is redundant.
     """
     comparisons = 0
     while other != NONE and comparisons < _MAX_COMPARISONS:
@@ -907,8 +955,8 @@ def _truncate_to_beam(scalars: Int64Array, rows: Int64Array, group_count: int) -
         rows[row, _TOTAL_USED] = 0
         for group in range(group_count):
             rows[row, _TOTAL_USED] += _get_used_info_op_count(rows, row, group)
-    # Find the smallest `cutoff` that keeps enough search states for the beam (BEAM_WIDTH).
-    # A search state is within the cutoff if it has linearized at most that many indeterminate operations.
+    # The beam search keeps the BEAM_WIDTH search states that have used the fewest indeterminate operations. Find the
+    # highest such count among the states that it keeps.
     cutoff = 0
     while _count_rows_up_to(rows, start, end, cutoff) < scalars[BEAM_WIDTH]:
         cutoff += 1

@@ -1,11 +1,10 @@
 """Provides what the compiled searches share: numba decorators, the transition function, hashing and bit tricks.
 
-A *kernel* is a function that numba compiles. Kernels never call the model. A kernel returns a status when a transition
-is missing from the table, when its memory is full, or when the budget is due for a check, and the next call resumes
-where it stopped. The tests interrupt the kernels at every point where they can stop.
+A *kernel* is a function that numba compiles. It cannot call the model, so it pauses when it needs the result of a step
+that is not cached. It also pauses when its memory is full, and so that the budget can be checked. The next call resumes
+where it stopped. The tests interrupt the kernels at every point where they can pause.
 
-Kernels take a few arrays with several columns each, because passing a record of twenty arrays made every call four
-times as expensive.
+Kernels take a few arrays with several columns each, because passing twenty arrays made every call four times as slow.
 """
 
 from __future__ import annotations
@@ -99,10 +98,11 @@ _INNER_KERNEL_OPTIONS = {
 
 
 def compile_numba_helper(function: _Function) -> _Function:
-    """Compiles a function that only kernels call and that allocates no arrays. It is compiled as part of its caller.
+    """Compiles a small helper function as part of the compiled function that calls it.
 
-    Reference counting of arrays is disabled, because it costs more than the work of a small function. This is safe
-    because the Python caller of the outer kernel holds references to all arrays.
+    The helper must not allocate arrays, and cannot be called from Python. It skips reference counting of arrays, which
+    would cost more than the helper's own work. That is safe because the Python code that started the compiled call
+    keeps all arrays alive.
     """
     return cast("_Function", cast("Callable[..., Any]", njit)(**_INNER_KERNEL_OPTIONS)(function))
 
@@ -138,9 +138,10 @@ def hash_int(number: int) -> int:
 
 @compile_with_numba
 def look_up_next_state(steps: StepArrays, state: int, op_class: int) -> int:
-    """Returns the model's state after an operation of class `op_class`, from the cached transitions.
+    """Returns the model's state after an operation, from the cached transitions.
 
-    Returns NONE if the operation is illegal in `state`, and UNKNOWN if the transition has not been computed yet.
+    `op_class` identifies the operation: identical operations share this number. Returns NONE if the operation is
+    illegal in `state`, and UNKNOWN if the transition has not been computed yet.
     """
     # A register-like model has no transition table: each operation just requires one state and produces one.
     if len(steps.cells) == 0:
@@ -152,7 +153,7 @@ def look_up_next_state(steps: StepArrays, state: int, op_class: int) -> int:
         return int(produces)
     key = state * steps.width + op_class
     size = len(steps.keys)
-    if size == 0:  # Without hash keys, the transitions are stored in a plain array that is indexed by `key`.
+    if size == 0:  # A small table of state transitions is a plain array. Only a large one is a hash table.
         if key < len(steps.cells):
             return int(steps.cells[key])
         return UNKNOWN

@@ -1,23 +1,18 @@
-"""Checks the session guarantees on a register and finds its stale reads, if every value that was read was written once.
+"""Checks the session guarantees on a register, and finds its stale reads.
+
+This works only if every value that was read was written exactly once.
 
 Each guarantee demands that certain writes come before others. For example, if a client writes 1 and then reads 2,
-read-your-writes demands that 1 was written before 2. The guarantee holds if these demands and real time form no cycle.
-Reads may return old values here, so a read proves only that its value existed when the read returned.
+read-your-writes demands that 1 was written before 2. A guarantee holds if one order of all updates meets the demands of
+every client. That order must also follow two rules:
 
-A *version* is the initial value or an update that took effect. A *block* is a write together with the chain of cas
-operations that built on it. No other version can come between the versions of a block, so whole blocks are ordered.
+- It respects real time. An update that has returned, or whose value a read has returned, comes before every update that
+  is invoked later. Reads themselves may return old values.
+- Each cas comes directly after the update whose value it replaced. So a chain such as write(1), cas(1, 2), cas(2, 3)
+  stays together. The code calls such a chain a *block*.
 
-A history can have a million operations, so everything is computed on arrays, and only a few blocks are passed to
-`can_order_version_blocks`. They are chosen as follows:
-
-- All blocks are sorted by the smaller of their `ends` and `starts`, where `starts` also counts reads. This gives each
-  block its *rank*.
-- A *backward edge* is a constraint that leads from a higher rank to a lower one.
-- A cycle must return to its origin, so backward edges cover all ranks from its lowest to its highest. Only the blocks
-  in ranges that backward edges cover need to be ordered.
-
-A linearizable history has no backward edge: each operation of a session returned before the next one began, so their
-blocks are in real-time order. A history with few faults has few backward edges.
+Such an order exists exactly if the demands and the rules form no cycle. A history can have a million operations, so the
+work is done on NumPy arrays.
 """
 
 from __future__ import annotations
@@ -59,39 +54,44 @@ from .topological_sort_writes import can_order_version_blocks
 
 
 class _BlockSpans(NamedTuple):
-    """Says when each block of updates happened, so that blocks can be ordered by real time.
+    """Holds the two times that decide whether one block of updates must come before another.
 
-    A block is a write with the cas operations that built on it, such as write(1), cas(1, 2), cas(2, 3). No other update
-    can come between them, so one block lies entirely before or entirely after another.
+    A block is a chain such as write(1), cas(1, 2), cas(2, 3). No other update can come between its updates, so one
+    block lies entirely before or entirely after another.
 
-    `ends[i]` is the event index by which the first update of block i, its write, had certainly taken effect.
-    `starts[i]` is the latest event index at which an update of block i was invoked. If `ends[a] < starts[b]`, one
-    update of block a precedes one update of block b, so all of block a must come before block b.
+    Block a must come before block b if any update of a ended before any update of b started. So only the earliest end
+    and the latest start in each block matter, and the test is `ends[a] < starts[b]`.
     """
 
+    # For each chain of updates, such as write(1), cas(1, 2), the event index by which its write had taken effect.
     ends: Int64Array
+    # For each chain of updates, such as write(1), cas(1, 2), the event index at which the last of them was invoked.
     starts: Int64Array
 
 
 class _Versions(NamedTuple):
     """The successive values (versions) of a register.
 
-    A version is identified by the index of the update that wrote it. The initial value has the last index.
+    A version is identified by the index of the operation that wrote it. No operation wrote the initial value, so it
+    gets one extra index, after those of all operations.
     """
 
-    # The next four arrays have one entry per operation, plus a last one for the register's initial value.
-    is_version: BoolArray  # True for the initial value, and for each update that is known to have taken effect.
-    # A write and the cas operations that built on it share one block number. The initial value is in block 0.
+    # True for each operation that is an update and is known to have taken effect. This array and the next three have
+    # one extra entry at the end, for the register's initial value. Here that entry is True.
+    is_version: BoolArray
+    # A chain of updates such as write(1), cas(1, 2), cas(2, 3) is called a block. This holds the ID of each update's
+    # block. The register's initial value belongs to block 0.
     block: Int64Array
     index_in_block: Int64Array
-    end: Int64Array  # the position by which the version had certainly taken effect
+    end: Int64Array  # The event index by which the update had certainly taken effect.
     # Maps a register value to the index of the update that wrote it. Only values that were observed have a valid entry.
     by_state: Int64Array
-    # The next two fields have one entry per block (a write and the cas operations that built on it).
+    # The next two fields have one entry per block, which is a chain of updates such as write(1), cas(1, 2).
     spans: _BlockSpans
-    # The index of each block in a list of all blocks sorted by time. This is a first guess at the order of the writes.
+    # A first guess at the order of the writes, based on their times. `rank[b]` is the place of write b in that order,
+    # together with the cas operations that followed from it.
     rank: Int64Array
-    # True if the writes and cas operations have an order that respects real time, even if some reads were stale.
+    # True if the updates alone have a legal order that respects real time. Stale reads do not make this False.
     respects_real_time: bool
 
 
@@ -105,7 +105,7 @@ class _OpMetadata(NamedTuple):
 
 
 class _RegisterHistory(NamedTuple):
-    """The operations of a register as arrays. `operations_at` turns entries of `ops.rows` back into `Op` objects."""
+    """The operations of a register as arrays, with a function that looks up the original `Op` objects for reports."""
 
     model: Model
     ops: ProblemArrays
@@ -125,17 +125,17 @@ class _RegisterHistory(NamedTuple):
 def check_register_session_guarantees(
     model: Model, operations: Sequence[Op], before_position: int = NEVER
 ) -> tuple[dict[str, GuaranteeResult], StaleReads | None]:
-    """Checks the four session guarantees on a register, and finds its stale reads.
+    """Checks the session guarantees on a register, such as read-your-writes, and finds its stale reads.
 
-    Returns (result by guarantee, stale reads). Only reads invoked before the event index `before_position` can count as
-    stale. The stale reads are None if they cannot be determined.
+    Returns a dictionary with the result for each guarantee, and the stale reads (None if they cannot be determined).
+    Only reads invoked before the event index `before_position` can count as stale.
     """
     register = _encode_register(model, operations)
     if register is None:
         return make_all_guarantees_undecided("some operation is not a plain read, write or cas"), None
     ops = register.ops
-    # The call below works out which indeterminate updates took effect. It would reject some real-time violations.
-    # Those must not stop this analysis, so it is given a copy in which every operation began at time 0.
+    # Work out which indeterminate updates took effect. The function below refuses to answer if a value was read before
+    # its write was invoked. We need an answer even then, so pretend that every operation was invoked at time 0.
     resolved = resolve_info_ops.resolve_indeterminate_operations(
         ops._replace(rows=np.arange(len(ops.rows)), invoked=np.zeros_like(ops.invoked))
     )
@@ -184,9 +184,10 @@ def _to_column(numbers: Sequence[int | None]) -> Int64Array:
 
 
 def _describe_ambiguous_value(register: _RegisterHistory, resolved: ProblemArrays) -> str | None:
-    """Returns a message if the order of a register's values cannot be reconstructed, and None otherwise.
+    """Explains why the order of a register's values cannot be reconstructed, or returns None if it can.
 
-    That happens if a value was read but not written exactly once, or if two cas operations replaced the same value.
+    There are three possible reasons. A read returned a value that nobody wrote. A read returned a value that was
+    written more than once. Or two cas operations replaced the same value.
     """
     writer_counts = np.bincount(resolved.produces[resolved.produces != NONE], minlength=resolved.state_count)
     writer_counts[resolved.initial_state] += 1
@@ -218,7 +219,8 @@ def _build_versions(ops: ProblemArrays, resolved: ProblemArrays, blocks: unique_
 
     block = np.zeros(initial + 1, np.int64)
     index_in_block = np.zeros(initial + 1, np.int64)
-    roots = resolved.rows[blocks.roots]  # The plain writes, each of which starts a chain of cas operations.
+    # The unconditional writes. Each one starts a chain of updates, such as write(1), cas(1, 2), cas(2, 3).
+    roots = resolved.rows[blocks.roots]
     block[roots] = np.arange(1, len(roots) + 1)
     cas_ops = updates[ops.requires[updates] != NONE]
     block[cas_ops] = blocks.block[ops.requires[cas_ops]]
@@ -228,8 +230,8 @@ def _build_versions(ops: ProblemArrays, resolved: ProblemArrays, blocks: unique_
     by_state[ops.produces[updates]] = updates
     by_state[ops.initial_state] = initial
 
-    # An update had certainly taken effect once it returned, or once an operation that saw its value returned.
-    # `end` is the earlier of these two positions.
+    # Find the event index by which each update must have taken effect, and store it in `end`. That is the update's own
+    # return, or the return of the first operation that saw its value, whichever comes first.
     observers = np.flatnonzero((ops.requires != NONE) & (ops.returned != NEVER))
     first_observed = np.full(ops.state_count, NEVER, np.int64)
     np.minimum.at(first_observed, ops.requires[observers], ops.returned[observers])
@@ -241,6 +243,8 @@ def _build_versions(ops: ProblemArrays, resolved: ProblemArrays, blocks: unique_
     spans = _BlockSpans(*np.full((2, len(roots) + 1), BEFORE_ALL, np.int64))
     spans.ends[block[roots]] = end[roots]
     np.maximum.at(spans.starts, block[updates], ops.invoked[updates])
+    # Guess the order of the chains of updates. Sort each chain by the earlier of two times: when its write had taken
+    # effect, and when the last operation on its values was invoked.
     starts_with_reads = spans.starts.copy()
     np.maximum.at(starts_with_reads, block[by_state[ops.requires[observers]]], ops.invoked[observers])
     sort_keys = 2 * np.minimum(spans.ends, starts_with_reads) + (spans.ends < starts_with_reads)
@@ -254,21 +258,26 @@ def _build_versions(ops: ProblemArrays, resolved: ProblemArrays, blocks: unique_
 def _tighten_effect_deadlines(
     ops: ProblemArrays, updates: Int64Array, block: Int64Array, end: Int64Array
 ) -> tuple[Int64Array, bool]:
-    """Computes the position by which each update had certainly taken effect, using the cas operations that built on it.
+    """Narrows down when each update took effect, using the cas operations that followed it.
 
-    For example, if cas(1, 2) had taken effect by event 10, then so had write(1). `updates` must be sorted by cas chain
-    (`block`), and in chain order within each.
+    For example, in the chain write(1), cas(1, 2), suppose that the cas took effect by event 10. Then the write did too.
+    `updates` must list the chains one after another, each in its own order.
 
-    Returns the new deadlines, and whether all chains respect real time. A chain violates real time if an update had
-    taken effect before its own invocation, or before the invocation of an earlier update of the chain.
+    Returns two things:
+
+    - for each update, the event index by which it must have taken effect, and
+    - whether the order of every chain agrees with real time.
     """
-    # A running maximum or minimum is needed within each cas chain, but NumPy computes one only over a whole array.
-    # So each chain's numbers are shifted above those of the previous chain, which keeps the chains from mixing.
+    # We need a running maximum and minimum that restart for each chain of updates, but NumPy cannot restart them. So
+    # add an offset that makes each chain's numbers larger than all those of the previous chain. Then the numbers of one
+    # chain never affect the result for another.
     limit = 2 + int(max(ops.invoked.max(initial=0), ops.returned[ops.returned != NEVER].max(initial=0)))
     offset = block[updates] * limit
     latest_invocation = np.maximum.accumulate(ops.invoked[updates] + offset) - offset
+    # In a chain such as write(1), cas(1, 2), an update can take effect only after it and all earlier ones are invoked.
     is_consistent = not (end[updates] < latest_invocation).any()
-    # Adding an offset to NEVER would break that separation, so a number just above all real positions replaces it.
+    # NEVER is larger than any offset, so it would leak into the running minimum of a neighboring chain of updates.
+    # Replace it with a number just above all real event indices.
     stand_in_for_never = limit - 1
     shifted_ends = np.minimum(end[updates], stand_in_for_never) + offset
     tightened = np.minimum.accumulate(shifted_ends[::-1])[::-1] - offset
@@ -278,14 +287,15 @@ def _tighten_effect_deadlines(
 def _can_order_blocks(spans: _BlockSpans, rank: Int64Array, edges: Int64Array) -> bool:
     """Checks whether the register's writes have an order that respects both real time and the constraints in `edges`.
 
-    A write and the cas operations that built on it stay together, as one block. A row (a, b) of `edges` demands that
-    block a comes before block b.
+    A chain of updates such as write(1), cas(1, 2) must stay together, and is called a block. A row (a, b) of `edges`
+    demands that block a comes before block b.
 
-    `rank` is a guess at the order. Where the guess satisfies all constraints, nothing more is needed. Only the
-    stretches in which it violates one are sorted topologically; the module's docstring explains why that is enough.
+    `rank` is a guess at the order of the blocks. To save time, only the parts where the guess is wrong are sorted
+    topologically. There are no such parts in a linearizable history, and few in a history with few faults.
     """
     backward_edges = edges[rank[edges[:, 0]] > rank[edges[:, 1]]]
-    # Find each block that `rank` places too early: before some block that had taken effect before it started.
+    # `rank` is a guess at the order of the writes. Find the places where it contradicts real time: it puts write A
+    # before write B, although B had already taken effect when A was invoked.
     by_end = np.argsort(spans.ends, kind="stable")
     running_max_rank = np.concatenate([[-1], np.maximum.accumulate(rank[by_end])])
     max_predecessor_rank = running_max_rank[np.searchsorted(spans.ends[by_end], spans.starts)]
@@ -293,6 +303,11 @@ def _can_order_blocks(spans: _BlockSpans, rank: Int64Array, edges: Int64Array) -
     if not len(backward_edges) and not has_backward_time_edge.any():
         return True
 
+    # Only the writes near a wrong guess can be on a cycle. Suppose that the write at place 7 in the guessed order must
+    # come before the write at place 3. Then places 3 to 7 have to be checked.
+    #
+    # All other places can be skipped. A cycle must get from its highest place back to its lowest, so such ranges cover
+    # the whole cycle.
     range_starts = np.concatenate([rank[backward_edges[:, 1]], rank[has_backward_time_edge]])
     range_ends = np.concatenate([rank[backward_edges[:, 0]], max_predecessor_rank[has_backward_time_edge]])
     coverage_changes = np.zeros(len(rank) + 1, np.int64)
@@ -333,16 +348,21 @@ class _SessionAccesses:
     def check_guarantees(self) -> dict[str, GuaranteeResult]:
         """Checks the four session guarantees, and returns the result for each by name.
 
-        Each read or write is compared only with the closest relevant one in its session. That is enough, because the
-        order of the writes is transitive.
+        For read-your-writes, each read is compared only with the latest earlier write of its session. A read that sees
+        this write or a newer one is also newer than the session's other writes. The other guarantees likewise need only
+        neighboring pairs.
         """
         reads = np.flatnonzero(~self._is_write)
         writes = np.flatnonzero(self._is_write)
         previous_write = np.maximum.accumulate(np.where(self._is_write, np.arange(len(self._op_index)), -1))[reads]
         next_write = np.append(writes, -1)[np.searchsorted(writes, reads)]
         spans = self._versions.spans
-        # The guarantee "monotonic writes" concerns only each session's own order of writes, and not real time.
-        # So it is checked with time bounds under which all writes overlap, and only the initial value comes first.
+        # "Monotonic writes" is checked without real time, because real time already orders the writes of a session. So
+        # pretend that all writes are concurrent. Only cas operations then reveal their order: cas(1, 2) shows that 1
+        # came before 2.
+        #
+        # Reads reveal no such violation. A client may read a newer value and then an older one simply because it
+        # switched to a stale replica. That violates only "monotonic reads".
         is_initial = np.arange(len(spans.ends)) == 0
         timeless_spans = _BlockSpans(
             ends=np.where(is_initial, BEFORE_ALL - 1, NEVER), starts=np.where(is_initial, BEFORE_ALL - 1, BEFORE_ALL)
@@ -354,11 +374,13 @@ class _SessionAccesses:
         return results | {
             READ_YOUR_WRITES: self._check_access_pair_order(previous_write, reads, spans),
             MONOTONIC_READS: self._check_access_pair_order(reads[:-1], reads[1:], spans),
+            # A register cannot violate this guarantee. If a client reads a value and then writes, real time already
+            # puts the value that it read first.
             WRITES_FOLLOW_READS: self._check_access_pair_order(reads, next_write, spans),
         }
 
     def _check_access_pair_order(self, earlier: Int64Array, later: Int64Array, spans: _BlockSpans) -> GuaranteeResult:
-        """Checks that no client session goes back to an older value between `earlier[i]` and `later[i]`, for any i.
+        """Checks that sessions never go back in time: `later[i]` must not have an older value than `earlier[i]`.
 
         Both arrays hold indices of reads or writes. A pair is skipped if one index is -1, or if the two belong to
         different sessions.
@@ -404,10 +426,12 @@ class _SessionAccesses:
 
 
 def _assign_sessions(process: Int64Array, is_indeterminate: BoolArray) -> Int64Array:
-    """Returns a session id for each operation. This is `split_into_sessions` on arrays."""
+    """Returns a session ID for each operation. A process starts a new session after each indeterminate operation.
+
+    The sessions must match those of `split_into_sessions`, which does the same job without NumPy.
+    """
     by_process = np.argsort(process, kind="stable")
-    # A process starts a new session after each indeterminate operation.
-    # So a session is identified by its process and by the number of indeterminate operations before it.
+    # A session is identified by its process and by the number of indeterminate operations before it.
     earlier_indeterminate = np.zeros(len(process), np.int64)
     earlier_indeterminate[by_process] = np.cumsum(is_indeterminate[by_process]) - is_indeterminate[by_process]
     return np.unique(process, return_inverse=True)[1] * (len(process) + 1) + earlier_indeterminate
@@ -420,7 +444,8 @@ def _find_stale_reads(register: _RegisterHistory, versions: _Versions, before_po
     """
     ops, metadata = register.ops, register.metadata
     updates = np.flatnonzero(versions.is_version[: len(ops.rows)])
-    # `updates[earliest_from[i]]` is the update in `updates[i:]` that was first to have certainly taken effect.
+    # For each suffix `updates[i:]`, find the update that was the first to be certain to have taken effect.
+    # `earliest_from[i]` is its index in `updates`.
     earliest_from = len(updates) - 1 - _running_argmin(versions.end[updates][::-1])[::-1]
 
     # A value is certainly overwritten by any update that began after the value had been written.
@@ -452,7 +477,7 @@ def _find_stale_reads(register: _RegisterHistory, versions: _Versions, before_po
 def _measure_stale_reads(
     register: _RegisterHistory, versions: _Versions, reads: Int64Array, replaced_ns: Int64Array
 ) -> list[StaleRead]:
-    """Computes a lower and an upper bound on how stale each read was, in time and in missed updates.
+    """Computes bounds on the staleness of each read, both in milliseconds and as a number of missed updates.
 
     `replaced_ns` holds, for each read, the time by which its value had certainly been overwritten.
     """
@@ -460,7 +485,7 @@ def _measure_stale_reads(
     initial = len(ops.rows)
     updates = np.flatnonzero(versions.is_version[:initial])
     update_starts, update_ends = ops.invoked[updates], versions.end[updates]
-    # For the upper bound on staleness, assume the worst: every indeterminate update took effect, even an unseen one.
+    # For the upper bound on staleness, assume that every indeterminate update took effect, even if nothing read it.
     candidates = np.flatnonzero(ops.produces != NONE)
     candidate_starts = ops.invoked[candidates]
     candidate_ends = np.where(versions.is_version[candidates], versions.end[candidates], NEVER)
@@ -475,8 +500,9 @@ def _measure_stale_reads(
         is_possibly_missed = (
             (candidate_starts < (op.returned or 0)) & (candidate_ends >= written_at) & (candidate_starts != written_at)
         )
-        # Find the earliest moment at which the value that was read can have been overwritten.
-        # By then, both its own write and the first update that the read may have missed must have been invoked.
+        # The upper bound on staleness starts at the earliest time at which the read's value could have been
+        # overwritten. That cannot be before the first missed update was invoked. Nor can it be before the write of the
+        # value itself was invoked. So take the later of these two times.
         earliest = int(candidates[is_possibly_missed][0])
         if version != initial:
             earliest = max(earliest, version)

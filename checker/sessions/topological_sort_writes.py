@@ -1,4 +1,4 @@
-"""Decides whether groups of register versions (blocks) have an order that respects real time and given constraints."""
+"""Decides whether a register's writes can be put in an order that respects both real time and extra constraints."""
 
 from __future__ import annotations
 
@@ -11,11 +11,8 @@ def can_order_version_blocks(ends: Sequence[int], starts: Sequence[int], edges: 
 
     Block a must precede block b if `ends[a] < starts[b]`, or if (a, b) is in `edges`.
 
-    This is a topological sort that never builds the real-time edges. It repeatedly removes a block that can be next.
-    Such a block has no incoming edge, and no other block ends before it starts.
-
-    So each round has only two candidates. One is the block that ends first. The other is the block that starts first
-    among those without incoming edges.
+    This is a topological sort: it repeatedly removes a block that no remaining block must precede. It compares the
+    times directly, so the real-time edges never have to be built.
     """
     in_degree = [0] * len(ends)
     successors: dict[int, list[int]] = {}
@@ -23,9 +20,9 @@ def can_order_version_blocks(ends: Sequence[int], starts: Sequence[int], edges: 
         if source != target:
             in_degree[target] += 1
             successors.setdefault(source, []).append(target)
-    # A block that has been placed in the order stays in the stack and the heap below, and is skipped when it comes up.
+    # Entries are not deleted from `by_end` and `ready` when they are placed in the order. They are skipped later.
     by_end = sorted(range(len(ends)), key=ends.__getitem__, reverse=True)  # a stack, with the earliest end on top
-    # The blocks that no edge forces to wait for another block, as a heap with the earliest start on top.
+    # The groups of writes that `edges` does not force to wait for another group. This is a heap, sorted by start time.
     ready = [(starts[block], block) for block in by_end if not in_degree[block]]
     heapify(ready)
     is_removed = [False] * len(ends)
@@ -37,6 +34,8 @@ def can_order_version_blocks(ends: Sequence[int], starts: Sequence[int], edges: 
             by_end.pop()
         while ready and is_removed[ready[0][1]]:
             heappop(ready)
+        # Choose the next group of writes in the order. The group that ends first is one candidate. Any other group can
+        # go next only if it starts by that end. So the only other candidate is the group in `ready` that starts first.
         if ready and ready[0][1] != first_to_end and ready[0][0] <= ends[first_to_end]:
             chosen = ready[0][1]
             by_end.append(first_to_end)

@@ -1,13 +1,13 @@
 """Searches for a serial order of transactions greedily, without backtracking, in roughly linear time.
 
-The search simulates running the transactions one at a time. A transaction can run once its predecessors have run,
-including the writers of the values that it reads. It may overwrite a value only after all readers of that value have
-run. The units that run are the graph nodes of an `OrderConstraints`, which are mostly transactions.
+The search simulates running the transactions one at a time, under two rules:
 
-A node is safe if running it cannot block others: it only reads, or the readers of its versions can run right after it.
-Safe nodes run immediately. When none is left, the earliest risky node runs, unless a reader of its versions still
-waits for another writer of the same key, in which case that writer must go first. This choice is sometimes a guess, so
-getting stuck does not prove that no order exists.
+- A transaction runs only after its predecessors, which include the writers of the values that it reads.
+- A transaction may overwrite a value only after all readers of that value have run.
+
+A transaction is *risky* if a reader of its writes might not be able to run right after it. Other writers of the key
+would then have to wait. So risky transactions run only when no others can, normally the earliest first. That choice is
+a guess, so getting stuck does not prove that no order exists.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ class GreedyScheduler:
     """Builds a serial order greedily. Tracks which graph nodes are scheduled and what the others are waiting for."""
 
     def __init__(self, constraints: OrderConstraints, meter: BudgetMeter) -> None:
+        # The scheduler orders graph nodes. Most nodes are transactions; `OrderConstraints` describes the others.
         node_count = len(constraints.time_hints)
         self._meter = meter
         self._time_hints = constraints.time_hints
@@ -52,8 +53,9 @@ class GreedyScheduler:
         self._current_writer = [-1] * len(constraints.writers)
         self._pending_readers = [0] * len(constraints.writers)
         self._blocked_writers: list[list[int]] = [[] for _ in constraints.writers]
-        # Two heaps of the transactions to try next, as (estimated time, node). Entries may be outdated.
-        # A transaction is risky if its readers might be unable to run right after it, so it runs only if no other can.
+        # Both heaps hold the transactions to try next, earliest first, as (event index, graph node). Entries may be
+        # outdated. A transaction moves to `_risky_heap` if scheduling it now might lead to a dead end. That heap is
+        # used only when `_ready_heap` is empty.
         self._ready_heap: list[tuple[int, int]] = []
         self._risky_heap: list[tuple[int, int]] = []
 
@@ -102,11 +104,13 @@ class GreedyScheduler:
         return False
 
     def _find_delayed_readers(self, node: int) -> list[tuple[int, int]]:
-        """Returns the transactions that read a write of `node`, but may be unable to run right after it.
+        """Finds the transactions that read from the transaction `node`, but may be unable to run right after it.
 
-        Such a reader makes `node` a risky choice, because the key cannot be overwritten until the reader has run. A
-        reader may be held up if it also waits for another transaction, or if it writes something itself. The result is
-        a list of (key, reader) pairs.
+        Such a reader is a risk, because nothing may overwrite the key until the reader has run. There are two reasons
+        for a delay. The reader may also depend on another transaction. Or it may write a value, and so have to wait for
+        the readers of the old value.
+
+        Returns a list of (key, reader) pairs.
         """
         return [
             (key, reader)
@@ -139,9 +143,9 @@ class GreedyScheduler:
         return bool(writers)
 
     def _find_blockers(self, node: int) -> list[int]:
-        """Returns the transactions (graph nodes) that must still run before this one can.
+        """Returns the unscheduled transactions that must come before the transaction `node` in the serial order.
 
-        These are its predecessors, and the readers of the values that it would overwrite.
+        These are its predecessors in the graph, and the readers of the values that it would overwrite.
         """
         blockers = [predecessor for predecessor in self._predecessors[node] if not self._has_run[predecessor]]
         for key in self._keys_written[node]:
@@ -154,8 +158,9 @@ class GreedyScheduler:
         self._has_run[node] = True
         for key in self._keys_read[node]:
             self._pending_readers[key] -= 1
-            # A writer of this key is blocked until all other readers of the current value have run.
-            # Retry the blocked writers as soon as one reader is left, because that reader may be one of these writers.
+            # A transaction may overwrite this key only after all other readers of its current value have run. Retry the
+            # waiting writers when at most one reader remains, because that last reader may itself be one of the
+            # writers.
             if self._pending_readers[key] <= 1:
                 self._mark_ready(self._blocked_writers[key])
                 self._blocked_writers[key] = []
@@ -167,8 +172,8 @@ class GreedyScheduler:
             if not self._pending_predecessors[successor]:
                 heappush(self._ready_heap, (self._time_hints[successor], successor))
             elif self._pending_predecessors[successor] == 1:
-                # `successor` now waits for only one more transaction, so it may be able to run right after that one.
-                # If that one was put off as risky because `successor` reads its write, it is worth trying again.
+                # `successor` now waits for only one transaction, T. The scheduler may have postponed T because
+                # `successor` could not follow T directly. Now `successor` may be able to, so try T again.
                 self._mark_ready([other for other in self._predecessors[successor] if self._is_risky[other]])
 
     def _mark_ready(self, nodes: list[int]) -> None:

@@ -35,9 +35,9 @@ NO_SHARED_STATE_ADVICE = (
 NO_CACHING_ADVICE = "Send each read to the node, and do not cache responses"
 STORE_IS_STALE = "the store has lost the write or returns a stale state"
 STORE_HAS_CONCURRENCY_BUG = "the store mishandles concurrent clients"
-# While the check holds back all responses, no operation should be able to end. If one fails anyway, the check suspects
-# the adapter. CONNECTION_ERROR matches the exceptions to that rule: an overloaded store may refuse or close a
-# connection, and the client notices that even while responses are held back.
+# This pattern matches the errors for a refused or closed connection. An overloaded store may refuse or close
+# connections, and the client notices this even while the test holds back all responses. So the adapter is not blamed
+# for these errors.
 CONNECTION_ERROR = re.compile(r"connect-failed|broken: (Connection|BrokenPipe|RemoteDisconnected)|\w*ConnectionError")
 
 
@@ -97,15 +97,13 @@ def _differs_only_in_format(result: Any, written: Sequence[int]) -> bool:
 def _report_stale_read(
     fixture: CheckFixture, collector: FindingCollector, read: str, key: str, stale: Any, written: int, *, home: str
 ) -> None:
-    """Reports a read that keeps returning an old value.
-
-    Either the adapter caches results, or the store is stale. The store is named as a possible cause only if the read
-    really sends a request, and a second client gets the same old value from the same node.
-    """
+    """Reports a read that keeps returning an old value, and advises the adapter's author not to cache responses."""
     other_home = fixture.witness if home == fixture.home else fixture.home
     other_clients_value = fixture.run_or_raise(read, key, home=other_home, preferred_node=home)
     repeated_value = fixture.run_or_raise(read, key, home=home)
     store_explanation = None
+    # The old value may come from a cache in the adapter, or from the store itself. Mention the store in the report only
+    # if the read really contacts it, and a second client gets the same old value from the same node.
     if other_clients_value == repeated_value == stale and not fixture.sends_no_request(read, key=key, home=home):
         store_explanation = STORE_IS_STALE
     problem = (
@@ -189,7 +187,8 @@ def check_concurrent_clients(fixture: CheckFixture, collector: FindingCollector)
     """Checks that concurrent clients do not get each other's responses, as they may if the adapter shares a connection.
 
     The clients first run in one process, where they share the adapter object. If that shows a problem, the test is
-    repeated with each client in its own process. If the problem remains, the store may be its cause.
+    repeated with each client in its own process. Those clients share nothing, so a problem that remains may be the
+    store's fault.
     """
     homes_in_one_process = [fixture.home] * CONCURRENT_CLIENT_COUNT
     for read, update in collector.pairs_without_findings(fixture.read_update_pairs):
@@ -215,8 +214,8 @@ def _find_concurrency_problem(
 ) -> ConcurrencyProblem | None:
     """Runs concurrent clients that each write a key and read it back. Returns the first problem, or None.
 
-    `homes` has one node name for each client. The client runs in that node's client process, so clients with the same
-    entry share a process.
+    `homes` holds one node name for each client. Clients with the same node name run in the same process. For example,
+    ["n1", "n1"] runs two clients in one process, and ["n1", "n2"] runs them in separate processes.
     """
     keys = [fixture.new_key() for _ in homes]
     updates = [(update, key, value) for value, key in enumerate(keys, start=1)]
@@ -229,8 +228,9 @@ def _find_concurrency_problem(
             continue
         if fixture.read_until_equal(read, key, expected, home=fixture.home) != expected:
             return ConcurrencyProblem(update, "mixes up concurrent clients: one of them changed the value of another")
-        # Each key is written only once. So a stale read can only return an empty result, which is tolerated here. Any
-        # other wrong value must be the response to another client's read.
+        # Each key is written only once, so a correct read returns either that value or, if it is stale, nothing. A
+        # different value can only belong to another client's key. So this client has received another client's
+        # response.
         if read_result.value:
             return ConcurrencyProblem(read, "mixes up concurrent clients: one of them got the response of another")
     failures = [operation for operation in (*writes, *reads) if not operation.result.is_ok]
@@ -240,19 +240,17 @@ def _find_concurrency_problem(
 def _find_unexplained_failure(
     failures: Sequence[DelayedOperation], collector: FindingCollector
 ) -> ConcurrencyProblem | None:
-    """Looks through the failures of concurrent operations for one that suggests a bug in the adapter, and returns it.
+    """Returns a failure of concurrent operations that suggests a bug in the adapter, or None if there is none.
 
-    Two kinds of failure are suspicious:
-    - The operation failed while the network was still holding back all responses. The error then cannot be the store's
-      response, so it arose in the client.
-    - The operation timed out. Another client may have read its response from a shared connection.
-
-    For other failures, adds a note and returns None, because a busy store may reject requests ("database is locked").
+    Other failures only add a note to the report, because a busy store may reject requests ("database is locked").
     """
     problem = "fails if several clients send requests at the same time"
+    # If an operation failed while the test was blocking all responses, its error cannot have come from the store. So
+    # the error arose in the client.
     for method, result, ended_early in failures:
         if ended_early and not CONNECTION_ERROR.match(result.error or ""):
             return ConcurrencyProblem(method, f"{problem}: {result.error}")
+    # A timeout suggests that clients share a connection, and that one client has consumed another client's response.
     for method, result, _ in failures:
         if (result.error or "").startswith("timeout"):
             return ConcurrencyProblem(method, f"{problem}: {result.error}", is_timeout=True)

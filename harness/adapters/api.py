@@ -48,10 +48,11 @@ class NotDone(Exception):
 
 
 class OutcomeUnknown(Exception):
-    """The operation may or may not have taken effect, and sending it again would not reveal which.
+    """The operation may or may not have taken effect, and the client must not retry it.
 
-    Normally, any exception means "outcome unknown". This one also tells the client not to retry, even if the store
-    recognizes retries (`System.deduplicates_retries`).
+    Other unexpected exceptions also mean "outcome unknown". But after those, the client does retry an update if the
+    store deduplicates retries (`System.deduplicates_retries`). Raise this exception if a retry could not reveal the
+    outcome.
     """
 
 
@@ -156,9 +157,10 @@ class Position:
 
 
 def readiness_check(method: Callable[[Any, Node], object]) -> Callable[[Any, Node], object]:
-    """Marks the method `ready(node)` of an adapter without roles, so that nodes count as started only if it is true.
+    """Decorates an adapter's method `ready(node)`, so that a node counts as started only once `ready` returns true.
 
-    The name alone is not enough there, because an older adapter may use it for something else.
+    Only an adapter that does not declare `roles` needs this decorator. Such an adapter may be an older one with an
+    unrelated method called `ready`, so the harness cannot rely on the name alone.
     """
     method.is_readiness_check = True  # type: ignore[attr-defined]
     return method
@@ -228,8 +230,8 @@ class System:
     result of `prepare`, and metadata of the run: `cluster` (local or docker), `run` (a unique id), `seed` and
     `node_count`. `node_count` is missing while a campaign only inspects the adapter."""
 
-    # The next attributes are optional, and deliberately have no default value here. They were added in a later
-    # release, so an older adapter may already use these names for something else.
+    # The following attributes are optional. They have no default values here, because a default could clash with an
+    # older adapter that already uses the same name for something else.
     roles: Mapping[str, Role]
     """The different kinds of nodes, if they are not all alike: {"db": Role(port=5432), "app": Role(count=2)}."""
     faults: str
@@ -313,7 +315,8 @@ alias_renamed_members(System)
 class HttpResponse:
     """A node's response to `http_request`.
 
-    The response records which of its parts the adapter reads, so that the harness notices an ignored error status.
+    This object remembers whether the adapter has read the status or the body. If the adapter reads neither part of an
+    error response, the harness knows that the error was ignored.
     """
 
     def __init__(self, status: int, headers: Message | bytes, content: bytes) -> None:
@@ -353,7 +356,7 @@ class HttpResponse:
 
 
 class _OperationTrace:
-    """What one operation has done on the network: the last address, whether it sent a request, and the last response.
+    """Records which servers an operation has contacted, whether it has sent a request, and its last response.
 
     The current trace is kept in a context variable. A thread-local variable would not work, because an adapter's
     `async` methods run in the event loop's thread, and not in the thread of the client that started the operation.
@@ -439,14 +442,14 @@ def http_request(
     *,
     port: int = 0,
 ) -> HttpResponse:
-    """Sends one HTTP request over a keep-alive connection, without retries, and returns the response of any status.
+    """Sends one HTTP request over a keep-alive connection, without retries. Returns the response, whatever its status.
 
     `body` is sent as JSON unless it is bytes. `port` replaces the node's client port.
 
     Raises:
-        Unreachable: the connection failed, and the operation has sent no request before. This is a `NotDone`. It is
-            never raised in a thread that the adapter has started itself.
-        OSError, HTTPException: any other failure, after which the outcome is unknown.
+        Unreachable: connecting failed, and it is certain that the current operation has not sent anything yet. This
+            is a subclass of `NotDone`.
+        OSError, HTTPException: any other failure. The operation may or may not have taken effect.
     """
     trace = _current_trace.get()
     idle_connections: dict[tuple[str, int], HttpConnection] = _thread_state.__dict__.setdefault("connections", {})
@@ -454,11 +457,11 @@ def http_request(
     try:
         connection = idle_connections.pop(address, None) or HttpConnection(*address, node.seconds)
     except OSError as error:
-        # `Unreachable` promises that the whole operation has sent nothing, and so had no effect. Raise the original
-        # error instead if that is not certain:
+        # Connecting has failed. `Unreachable` would tell the harness that the whole operation had no effect. That is
+        # not certain in two cases, so re-raise the `OSError` in those:
         # - The operation has already sent an earlier request.
-        # - There is no record of the operation's requests (`trace` is None). That happens in a thread that the adapter
-        #   has started itself, and the operation's other threads may have sent requests.
+        # - The adapter has started this thread itself (`trace` is None). The operation may then have sent requests from
+        #   another thread.
         if trace is None or trace.has_sent_request:
             raise
         raise Unreachable("connect-failed") from error

@@ -62,7 +62,10 @@ class ClientProcess:
         on_node_state: Callable[[NodeState], None],
         on_error: Callable[[BaseException], None],
     ) -> None:
-        """Starts the process. `on_error` is called if it dies before `close`, since its operations never complete."""
+        """Starts the process.
+
+        If the process dies before `close`, its pending operations will never complete. `on_error` is then called.
+        """
         self.home = start.home
         self._on_node_state = on_node_state
         self._on_error = on_error
@@ -221,8 +224,8 @@ class ClientProcesses:
 
         `on_error` is called if a process dies before `close`, or if the adapter breaks the rules of the adapter API.
 
-        `watch_fd` registers a file descriptor with the thread that polls the cluster. That thread calls
-        `on_completion`.
+        The harness's polling thread reads the results of operations from the processes, and calls `on_completion` for
+        each. `watch_fd` is the function that registers a process's output pipe with that thread.
         """
         self._processes: dict[str, ClientProcess] = {}
         self._unwatch_callbacks = []
@@ -248,12 +251,13 @@ class ClientProcesses:
     def call_adapter(self, node: str, method: str, *arguments: Any, seconds: float, **flags: bool) -> Any:
         """Calls an adapter method in the client process of `node`, and returns the result. Raises `AdapterError`.
 
-        `flags` may be `other` and `first_start`, which `AdapterCall` describes.
+        `flags` can hold two options. In an upgrade test, `other=True` calls the adapter for the other version of the
+        store. `first_start` tells the adapter whether the node is starting for the first time.
         """
         return self._processes[node].call_adapter(method, arguments, seconds, **flags)
 
     def start_polling_nodes(self, nodes: Sequence[str]) -> None:
-        """Makes the processes of these nodes poll `is_leader`, and report changes to `on_node_state`."""
+        """Starts polling `is_leader` for each node in `nodes`. Changes are reported to `on_node_state`."""
         for node in nodes:
             self._processes[node].send_control_message(StartPolling())
 

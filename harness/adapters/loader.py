@@ -152,11 +152,11 @@ class AdapterCapabilities(msgspec.Struct, frozen=True):
     default_faults: str | None = None
     """The adapter's attribute `faults`."""
     has_readiness_check: bool = False
-    """Whether the adapter has roles and the method `ready(node)`."""
+    """Whether the adapter has `ready(node)`. Without roles, that method counts only if it has `@readiness_check`."""
     compose: ComposeDeclaration | None = None
 
     def describe_topology(self, node_ids: Sequence[str]) -> Topology:
-        """Returns the adapter's roles. An adapter without roles gets one role, which has the given nodes."""
+        """Returns the cluster's nodes, grouped by role. Without declared roles, `node_ids` form one group."""
         if self.roles:
             return Topology(self.roles)
         role = RoleLayout(
@@ -245,12 +245,12 @@ def _find_adapter_class(module: ModuleType, path: Path, class_name: str) -> type
 def _configure_adapter(system: System, choice: AdapterChoice) -> None:
     """Passes the chosen build and settings to an adapter, and fills in methods that it lacks.
 
-    For example, an adapter without the set operations `add` and `members` gets its list operations `append` and
-    `elements` under those names.
+    For example, if an adapter supports lists but not sets, its list method `append` also serves as the set method
+    `add`.
     """
     adapter_class: Any = type(system)
-    # Renamed methods got aliases for their other names when the class was defined. Do that again, because the adapter's
-    # file may have attached more methods to the class afterwards.
+    # Make renamed methods available under both their old and new names. This was already done when the class was
+    # defined, but the adapter's file may have added methods to the class since then.
     alias_renamed_members(adapter_class)
     # In old adapters, the method `members` lists the cluster's nodes. Today that method is called `cluster_members`,
     # and `members` reads the elements of a set. An old adapter is recognized by having `change_members` but no
@@ -276,8 +276,8 @@ def read_capabilities(system: System, role_counts: Mapping[str, int] | None = No
     adapter_class = type(system)
     file = Path(inspect.getfile(adapter_class))
     methods = _list_public_methods(adapter_class)
-    # Most adapters have one method for each operation. An adapter that brings its own client class, as the built-in one
-    # does, has no such methods, and names its operations in `_operations` instead.
+    # Most adapters have one method for each operation. The built-in adapter instead runs operations in a custom client
+    # class. An adapter like that lists the names of its operations in `_operations`.
     listed_operations = {f.replace("-", "_") for f in getattr(adapter_class, "_operations", ())}
     if program := find_client_program(system):
         listed_operations |= program.operations
@@ -325,9 +325,8 @@ def _list_public_methods(adapter_class: type[System]) -> set[str]:
     methods = {
         CURRENT_NAMES.get(name, name)
         for name, _ in inspect.getmembers(adapter_class, callable)
-        # Skip the new names of renamed methods, such as `is_leader`. A real `is_leader` is still found through its old
-        # name `leads`, which always exists as an alias. An old adapter's unrelated helper `is_leader` must not count
-        # (see `deprecated_api_aliases.py`).
+        # Skip the new names of renamed methods, such as `is_leader`, because an old adapter may use them for unrelated
+        # helpers. A real `is_leader` is still found, because it automatically gets its old name `leads` as an alias.
         if not name.startswith("_") and name not in EARLIER_NAMES
     }
     if _has_outdated_delete(adapter_class):
@@ -336,10 +335,10 @@ def _list_public_methods(adapter_class: type[System]) -> set[str]:
 
 
 def _has_outdated_delete(adapter_class: type[System]) -> bool:
-    """Returns whether a user's adapter overrides `write`, but inherits `delete` from an adapter in Splitbrain.
+    """Returns whether a user's adapter overrides `write`, but inherits `delete` from one of Splitbrain's own adapters.
 
-    The harness must not use that `delete`. The user's `write` may store keys in a different place, where the inherited
-    `delete` would not remove them.
+    The harness must not use the inherited `delete` then. The new `write` may store keys in a different place, where the
+    inherited `delete` would not find them.
     """
 
     def is_shipped(method: str) -> bool:
@@ -381,10 +380,10 @@ def _read_optional_declarations(system: System) -> _OptionalDeclarations:
 
 
 def _read_role_declarations(system: System, role_counts: Mapping[str, int]) -> dict[str, Any]:
-    """Reads an adapter's `roles`, and the members `faults` and `ready`, which count only if there are roles.
+    """Reads the adapter's `roles` (kinds of nodes), its default `faults`, and whether it has a `ready` method.
 
-    An adapter without roles may be older than these names, and may use them for something else. Its `ready`
-    counts only with the decorator `readiness_check`.
+    An adapter without roles may be old, and use the names `faults` and `ready` for something else. So its `faults` is
+    ignored, and its `ready` counts only if it is decorated with `@readiness_check`.
     """
     adapter_name = type(system).__name__
     has_leader = "is_leader" in _list_public_methods(type(system))
@@ -393,7 +392,8 @@ def _read_role_declarations(system: System, role_counts: Mapping[str, int]) -> d
         if not compose and not (_mentions_roles(system) and declares_roles(getattr(system, "roles", None))):
             return {"has_readiness_check": _is_ready_marked_as_readiness_check(system)}
         defaults = RoleDefaults(system.port, system.run_as, system.durable, system.fails_fast, has_leader)
-        # The roles of a Compose project are laid out by the harness, once Compose has resolved the file.
+        # With Docker Compose, the nodes of each role depend on the Compose file. The harness fills them in later, after
+        # it has loaded that file.
         roles = () if compose else lay_out_roles(system.roles, role_counts, defaults)
     except RoleError as error:
         raise AdapterError(f"{adapter_name}.{error}") from error
@@ -419,7 +419,12 @@ def _is_ready_marked_as_readiness_check(system: System) -> bool:
 
 
 def _mentions_roles(system: System) -> bool:
-    """Returns whether `roles` may be read. An older adapter may have a property of that name that needs a cluster."""
+    """Returns whether it is safe to read the adapter's attribute `roles`.
+
+    An older adapter may have an unrelated property called `roles`, which fails without a running cluster. An adapter
+    that really declares roles has to create `Role` objects. So a property is read only if the source code contains
+    "Role(".
+    """
     if not isinstance(inspect.getattr_static(system, "roles", None), property):
         return True
     sources = _list_source_files(Path(inspect.getfile(type(system))))

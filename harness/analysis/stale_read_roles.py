@@ -1,11 +1,11 @@
-"""Determines the role that a node had when it served a read: leader, new leader, deposed leader, follower or restarted.
+"""Determines the role that a node had when it served a stale read.
 
-Stale reads from nodes in different roles usually come from different bugs, so they are reported separately. This works
-for any store whose leaders are known.
+The roles are: leader, newly elected leader, deposed leader, follower, and recently restarted node. Stale reads from
+different roles usually come from different bugs, so they are reported separately. This works for any store whose
+leaders are known.
 
-One bug can cover several roles. If followers serve reads from their local state, then so do deposed leaders and
-restarted nodes. So may a new leader: elections are reported late, so it may not have been the leader yet, or it may
-still lag behind. But that bug cannot explain a stale read from a healthy leader.
+One bug can show in several roles, though. For example, if followers serve reads from their local state, then so do
+deposed leaders and restarted nodes. `EXPLAINED_ROLES` lists these cases.
 """
 
 from __future__ import annotations
@@ -31,6 +31,8 @@ ELECTION_REPORT_DELAY_NS = 500 * MILLISECOND
 CATCH_UP_AFTER_RESTART_NS = 2 * SECOND
 EXPLAINED_ROLES = {
     UNKNOWN_ROLE: {RESTARTED},
+    # If followers serve stale reads, a new leader may do so too, because it may still lag behind. Elections are also
+    # reported late, so it may still have been a follower. But that bug cannot explain stale reads from a stable leader.
     FOLLOWER: {DEPOSED_LEADER, RESTARTED, NEW_LEADER},
     RESTARTED: {DEPOSED_LEADER},
     LEADER: {NEW_LEADER},
@@ -85,7 +87,7 @@ class NodeRoles:
 
 
 def was_elected_during_operation(elected_ns: int, start_ns: int, end_ns: int, time_scale: float) -> bool:
-    """Returns whether the leader was elected during or close to the operation from `start_ns` to `end_ns`.
+    """Returns whether an election happened during, or close to, the operation from `start_ns` to `end_ns`.
 
     An election before the start of the run does not count.
     """
@@ -94,10 +96,10 @@ def was_elected_during_operation(elected_ns: int, start_ns: int, end_ns: int, ti
 
 
 def deduplicate_roles_by_root_cause(roles: Iterable[str]) -> list[str]:
-    """Returns one role for each separate bug behind a run's stale reads, the most frequent role first.
+    """Returns one node role for each separate bug behind a run's stale reads, the most frequent role first.
 
-    `roles` has one item per stale read: the role of the node that served it. For example, if both "follower" and
-    "deposed-leader" occur, only "follower" is returned, because one bug explains both.
+    `roles` lists who served each stale read. For example, ["follower", "deposed-leader"] gives ["follower"]. One bug
+    explains both: if followers serve reads without asking the leader, deposed leaders will do so too.
     """
     counts = Counter(roles)
     explained = {other for role in counts for other in EXPLAINED_ROLES.get(role, ())}

@@ -1,8 +1,9 @@
-"""Chooses which configuration ("cell") in a campaign's test matrix gets the next job.
+"""Chooses which configuration in a campaign's test matrix runs next. The code calls a configuration a cell.
 
 Without a time budget, the configurations take turns, so that a campaign that stops early has still tried each of them.
-With a budget, each configuration first gets its minimum number of runs. They then share the time according to their
-weights. A configuration may also have a budget of its own, after which it gets no more jobs.
+
+With a budget, each configuration first gets its minimum number of runs. The time is then divided among the
+configurations according to their weights. A configuration also stops if it has used up a time limit of its own.
 """
 
 from __future__ import annotations
@@ -34,7 +35,8 @@ class Scheduler:
         if result.is_rerun:
             return
         self._assigned_job_numbers[result.cell].add(result.number)
-        # A run that could not start reports no time. It is charged its planned length, or a budget would never end.
+        # A run that could not start reports a duration of 0, so its planned duration is counted instead. Otherwise a
+        # configuration whose runs never start would never use up its time budget.
         self._spent_seconds[result.cell] += result.record.wall_seconds or self._cells[result.cell].plan.seconds
         self._finished_job_count[result.cell] += 1
         self._violation_count[result.cell] += sum(row.outcome == Outcome.VIOLATION for row in result.rows)
@@ -51,7 +53,7 @@ class Scheduler:
         return make_job_for_campaign_configuration(index, self._cells[index], number, self._out, self._folder_name)
 
     def find_unfinished_cells(self) -> list[int]:
-        """Returns the indexes of the campaign configurations that still have jobs to start."""
+        """Returns the indexes of the test configurations that still have runs to start."""
         return [index for index in range(len(self._cells)) if self._has_jobs_left(index)]
 
     def find_missing_clusters(self, lacks_cluster: Callable[[str], bool]) -> tuple[str, ...]:
@@ -87,14 +89,17 @@ class Scheduler:
         return 2, self._estimate_spent_seconds(index) / cell.weight, index
 
     def _estimate_spent_seconds(self, index: int) -> float:
-        """Returns the time of a configuration's jobs. A running job counts as the average of the finished ones."""
+        """Estimates the total run time of a configuration's jobs, including those that are still running.
+
+        A running job is assumed to take as long as the average finished job.
+        """
         finished_jobs = self._finished_job_count[index]
         if not finished_jobs:
             return 0.0
         return self._spent_seconds[index] * len(self._assigned_job_numbers[index]) / finished_jobs
 
     def sum_remaining_budget_seconds(self) -> float:
-        """Returns how much of the unfinished configurations' own budgets their finished jobs have left."""
+        """Returns the total time that is left in the time budgets of all unfinished configurations."""
         return sum(
             max(0.0, self._cells[index].budget_seconds - self._spent_seconds[index])
             for index in self.find_unfinished_cells()

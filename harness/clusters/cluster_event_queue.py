@@ -52,13 +52,13 @@ class ReportQueue:
         os.eventfd_write(self._wakeup_fd, 1)
 
     def watch_fd(self, fd: int, read: Callable[[], object]) -> Callable[[], object]:
-        """Makes `poll` call `read` whenever the file descriptor is readable, until `read` returns False.
+        """Registers a callback: `poll` calls `read` whenever `fd` is readable, until `read` returns False.
 
-        This lets the main loop read a pipe itself. The alternative, a thread that reads the pipe, would have to wake up
-        the main loop for each message.
+        The main loop can thus read `fd` itself. A separate reader thread would have to wake up the main loop for each
+        message.
 
-        Returns a function that ends the watch. The caller must call that function before it closes the file descriptor,
-        and not during a `poll`.
+        Returns a function that unregisters the callback. Call that function before closing `fd`, and never during a
+        `poll`.
         """
         self._readers[fd] = read
         return partial(self._readers.pop, fd, None)
@@ -66,8 +66,9 @@ class ReportQueue:
     def poll(self, until_ns: int) -> list[ClusterReport]:
         """Waits until there is a report or the clock reaches `until_ns`, and returns all queued reports."""
         while True:
-            # Other threads wake this one only while this flag is set. It is set before the queue is checked, because
-            # otherwise a report could arrive between the two steps, and wake nobody.
+            # Other threads wake up the polling thread only while this flag is set. The flag must be set before the
+            # queue is checked. Otherwise a report could arrive after the check but before the flag is set, and be
+            # overlooked.
             self._poll_needs_wakeup = True
             timeout_ns = 0 if self._reports or self._errors else max(0, until_ns - self.now())
             readable_fds = _wait_until_readable(self._readers, timeout_ns / SECOND)

@@ -183,5 +183,8 @@ class ChildProcessStarter:
         return ChildProcess(self._spawn_thread.submit(spawn_child).result())
 
     def close(self) -> None:
-        """Ends the starter thread, which makes the kernel kill all remaining children. It is safe to call twice."""
+        """Kills all remaining child processes. It is safe to call this method twice.
+
+        The children use PR_SET_PDEATHSIG, so the kernel kills them when this method ends the thread that started them.
+        """
         self._spawn_thread.shutdown()

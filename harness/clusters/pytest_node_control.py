@@ -27,17 +27,18 @@ CRASH_POINT_TIMEOUT_SECONDS = 20.0
 # reported by its effect, as "create" or "truncate".
 # Plain writes are not intercepted, because that would slow down every request.
 CALL_KINDS = {signature.kind for signature in SYSCALL_SIGNATURES.values()} - {"open", WRITE_CALL}
-# A trap normally pauses a node at a named file system call, and records all calls along the way. This one waits for a
-# call with an empty name. There is no such call, so it only records.
+# With this setting, a node's file system calls are recorded, but the node is never paused. It asks for a pause at a
+# call with an empty name, and no such call exists.
 RECORD_ONLY_TRAP = TrapSpec(TrapMode.BEFORE, only="")
-# A node may exit after a test has injected an I/O error. This text is recorded as the reason why that is allowed.
+# A node is allowed to exit after a test has injected an I/O error. This text is recorded as the reason.
 FAILED_CALL_EXCUSE = "a call that the test has failed"
 
 
 class ObservedNode:
     """Records the file system calls of one node, and can pause the node at one of them.
 
-    A "crash point" is a kind of call, such as `sync wal/*.wal`. A "trap" is a request to pause at a crash point.
+    A call is identified by a name such as `sync wal/*.wal`, which the code calls a crash point. A breakpoint at such a
+    call is called a trap.
     """
 
     def __init__(self, cluster: RealCluster, name: str, raise_if_cluster_failed: Callable[[], None]) -> None:
@@ -134,7 +135,7 @@ class ObservedNode:
             time.sleep(POLL_INTERVAL_SECONDS)
 
     def _arm_trap(self, trap: TrapSpec) -> None:
-        # Setting a new trap clears the list of file system calls seen so far, so the list is saved first.
+        # Setting a new breakpoint clears the record of the node's file system calls, so that record is saved first.
         self.collect_crash_points()
         self.disks.arm_trap(self.name, trap)
 
@@ -168,8 +169,7 @@ class NodeControl:
     def start(self) -> None:
         """Starts the node if it is down, and waits until it accepts connections.
 
-        The wait also ends if the node is paused during its start-up, at a file system call that was passed to `hold`.
-        Raises `ClusterError` if neither happens in time.
+        Returns early if `hold` pauses the node during its start-up. Raises `ClusterError` on a timeout.
         """
         __tracebackhide__ = True
         node, process = self._node, self._node.process
@@ -245,8 +245,8 @@ class Hold:
     def fail(self) -> None:
         """Injects an I/O error into the file system call at which the node is paused.
 
-        The error is ENOSPC if the call needs disk space, and EIO otherwise. The node may then exit without failing the
-        test.
+        The error is ENOSPC if the call needs disk space, and EIO otherwise. If the node exits because of the error,
+        that does not count as a test failure.
         """
         __tracebackhide__ = True
         node = self._node
@@ -287,7 +287,7 @@ class Hold:
 
 
 def _build_hold_trap(before: str | None, after: str | None) -> TrapSpec:
-    """Converts the arguments of `NodeControl.hold` into the condition that stops the node. Raises `UsageError`."""
+    """Returns at which system call to pause a node, given the arguments of `NodeControl.hold`. Raises `UsageError`."""
     point = before or after
     if not isinstance(point, str) or (before and after):
         raise UsageError('hold() takes either before or after, as in hold(before="sync wal/*.wal")')

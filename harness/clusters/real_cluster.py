@@ -69,7 +69,8 @@ ADAPTER_BEGIN_TIMEOUT_SECONDS = 60.0
 
 # After SIGTERM, nodes have this much time to stop before they are killed.
 STOP_GRACE_SECONDS = 1.0
-# At shutdown, once a majority of the nodes has exited, the others are killed after this shorter wait.
+# At shutdown, once a majority of the nodes has exited, the remaining nodes get only this much time before they are
+# killed.
 STRAGGLER_GRACE_SECONDS = 0.15
 STOP_POLL_SECONDS = 0.01
 
@@ -79,12 +80,15 @@ EVENT_FILE_LATENCY_NS = MILLISECOND
 LEADER_POLL_LATENCY_NS = 200 * MILLISECOND
 
 # Some faults need to know whether clients are still active. Clients count as stopped if they have sent no request for
-# this long. This must exceed a request's timeout, or clients that wait for a response would seem stopped.
+# this long. The value must exceed a request's timeout, or clients that wait for a response would seem stopped.
 LOAD_IDLE_AFTER_NS = 2 * SECOND
 
 
 class RealCluster:
-    """Implements `Cluster` for real nodes. Several threads produce reports, and `poll` returns them in order."""
+    """Implements `Cluster` for real nodes.
+
+    Several threads collect events, such as responses and elections. `poll` returns these events in order.
+    """
 
     timing = REAL_TIME
 
@@ -109,7 +113,7 @@ class RealCluster:
         self._reports = reports
         self._timeout_scale = max(1.0, adapter.capabilities.time_scale)
         self._leader_trackers = {role.name: LeaderTracker(reports) for role in self.topology.roles}
-        # The adapter has already supplied the command line for the next start of these nodes, so it is not asked again.
+        # The nodes whose command line for the next start is already known, so that the adapter need not be asked again.
         self._nodes_with_fresh_command: set[str] = set()
         self._request_by_worker: dict[int, OperationRequest] = {}
         self._sent_at_by_worker: dict[int, float] = {}
@@ -307,10 +311,7 @@ class RealCluster:
         )
 
     def _prepare_node_start(self, name: str) -> None:
-        """Asks the adapter for a node's command line again before a start, if the command line may have changed.
-
-        It may have if the adapter uses one command for a node's first start, and another for its restarts.
-        """
+        """Updates a node's command line before a start, if the adapter uses different commands for restarts."""
         needs_new_command = self.adapter.capabilities.uses_first_start and name not in self._nodes_with_fresh_command
         if self.backend.starts_nodes and needs_new_command:
             node = self.nodes[name]
@@ -333,8 +334,8 @@ class RealCluster:
         """Does the set-up that these fault types need before the first client operation. Raises `ClusterError`."""
         steps = self.nemesis.preparation_steps(fault_types)
         if steps and self._must_poll_for_leader:
-            # The set-up needs the nodes' data files. A node may open its port before it has created them, so this waits
-            # until each node has responded to a request.
+            # Some faults need the nodes' data files in order to prepare. A node may open its port before it creates
+            # these files, so wait until each node has responded to a request.
             for role in self.topology.roles_with_leader:
                 timeout_seconds = FIRST_RESPONSE_TIMEOUT_SECONDS * self._timeout_scale
                 self._leader_trackers[role.name].await_responses(role.nodes, timeout_seconds)

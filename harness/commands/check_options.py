@@ -145,13 +145,19 @@ class CheckSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def single_history_option(self) -> str | None:
-        """Returns the name of an option that rules out checking several histories at once, if the user gave one."""
+        """Returns "--witness", "--follow" or "--report" if the user gave that option, or else None.
+
+        These options work only with a single history.
+        """
         values = {"--witness": self.witness, "--follow": self.follow_idle_seconds, "--report": self.report_folder}
         return next((option for option, value in values.items() if value is not None), None)
 
     @property
     def overrides_check_of_run(self) -> bool:
-        """Returns whether an option requests another check than the one that a run has made of its own history."""
+        """Returns whether the user has given an option, such as --model, that changes how a history is checked.
+
+        Without such options, a history from a run is checked in the same way as during that run.
+        """
         options = (self.model, self.init, self.explicit_model_options, self.format, self.witness, self.order)
         return any(options) or bool(self.follow_idle_seconds)
 

@@ -1,4 +1,4 @@
-"""Writes the client program that `splitbrain new system --client LANGUAGE` creates, and the lines that declare it."""
+"""Implements `splitbrain new system --client LANGUAGE`: writes a client program, and makes the new adapter use it."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def write_client_template(language: str, adapter_path: Path) -> WrittenClient:
 
 
 def replace_python_client(adapter_source: str, client: WrittenClient) -> str:
-    """Returns the starter adapter with a client program in place of its methods for operations."""
+    """Edits the source of a new adapter so that it uses a separate client program instead of its Python methods."""
     start, _ = adapter_source.split("    # The following methods are the clients' operations.")
     start = start.replace("import NotDone, System, ", "import ClientProgram, System, ")
     return start + "\n".join(client.adapter_lines) + "\n"

@@ -244,12 +244,12 @@ def _run_admin_subcommand(
 
 
 def _change_membership(client: Client, change: ChangeBody, nodes: list[str]) -> None:
-    """Adds or removes members of the cluster, but rejects a new member without an address for its peers.
+    """Adds or removes members of the cluster. Raises `UsageError` if a new member has no peer address.
 
-    The other nodes could never reach such a member, so it would never catch up and would stay a learner forever. Nodes
-    that the client already knows (`nodes`) are exempt, because they may have been started with each other's addresses,
-    as `splitbrain node` does.
+    Without that address, the other nodes could never reach the new member, and it would stay a learner forever.
     """
+    # The nodes that this client connects to (`nodes`) are not checked for a missing address. They may have got each
+    # other's addresses on their command lines, as `splitbrain node` arranges.
     without_address = [node.id for node in (*change.voters, *change.learners) if not node.peer and node.id not in nodes]
     if without_address and (is_voter := _fetch_voter_flags(client, nodes)):
         for node_id in without_address:
@@ -270,7 +270,10 @@ def _change_membership(client: Client, change: ChangeBody, nodes: list[str]) -> 
 
 
 def _fetch_voter_flags(client: Client, nodes: list[str]) -> dict[str, bool]:
-    """Maps each member of the newest reported configuration to whether it votes. Returns {} if no node responds."""
+    """Returns a dict with True for each voter in the cluster, and False for each learner.
+
+    The newest configuration that any node reports is used. Returns {} if no node responds.
+    """
     configurations = []
     for node in nodes:
         with suppress(KvError):

@@ -54,7 +54,7 @@ PYTHON_CLIENT = """\
 
 
 class ComposeSkeleton(msgspec.Struct, frozen=True):
-    """The part of a new adapter that describes the Compose project."""
+    """The generated source code that describes a Compose project in a new adapter, and messages for the user."""
 
     imported_names: tuple[str, ...]
     attributes: str
@@ -91,7 +91,10 @@ def write_compose_adapter(compose_files: Sequence[Path], adapter_path: Path, cli
 
 
 def _describe_compose_project(given_files: Sequence[Path], adapter_path: Path) -> ComposeSkeleton:
-    """Resolves the Compose files, and guesses the adapter's declarations. Raises `UsageError` or `ClusterError`."""
+    """Reads the Compose files, and generates the adapter code that describes their services.
+
+    Details such as the client ports are guessed. Raises `UsageError` or `ClusterError`.
+    """
     files = _add_override_file([Path(os.path.abspath(file)) for file in given_files])  # noqa: PTH100 - Links stay.
     profiles = tuple(filter(None, os.environ.get("COMPOSE_PROFILES", "").split(",")))
     source = ComposeSource(files, profiles)
@@ -132,7 +135,10 @@ def _add_override_file(files: list[Path]) -> tuple[Path, ...]:
 
 
 def _inspect_available_images(project: Project) -> dict[str, ImageDefaults]:
-    """Returns the defaults of the images that the engine already has. They only improve the guesses."""
+    """Returns the default settings of the project's images, such as their ports, to help guess the adapter's roles.
+
+    Images that Docker does not have yet are skipped.
+    """
     defaults = {}
     with contextlib.suppress(ClusterError), contextlib.closing(connect_to_engine()) as engine:
         for name, service in project.services.items():

@@ -21,14 +21,17 @@ from splitbrain.harness.sim.env.environment_parameters import (
 from splitbrain.harness.util.units import MICROSECOND, MILLISECOND
 from splitbrain.raftnode.messages import Limits
 
-# Maps each clock drift that lease reads tolerate, in parts per million, to its probability. 0 turns leases off.
+# Each run picks one of these keys, with the given probability. The key says how much clock drift the leader's lease
+# must tolerate, in parts per million. The key 0 turns lease reads off.
 LEASE_DRIFT_WEIGHTS = {0: 0.8, 110_000: 0.1, 600_000: 0.1}
 COMPACTION_PROBABILITY = 0.5
-# A simulated disk has occasional slow syncs throughout a run. Their mean duration is at most this long.
-# Much slower syncs could make a correct cluster fail the final liveness check, so only temporary faults cause those.
+# The upper limit for the mean duration of a simulated disk's occasional slow syncs. These syncs occur throughout a run,
+# so longer ones could make even a correct cluster fail the final liveness check. Only temporary faults may cause longer
+# syncs.
 MAX_MEAN_LATE_SYNC_NS = 200 * MILLISECOND
-# If the nodes may have different Raft settings, each node either keeps the shared settings or gets its own.
-# A node with its own settings may also be disruptive, which means that it has no pre-vote and no leader stickiness.
+# In some runs, the nodes may have different Raft settings. Each node then keeps the cluster's settings with the first
+# probability, and otherwise gets its own. With the second probability, its own settings turn off Raft's protections
+# against needless elections (pre-vote and leader stickiness).
 SHARED_LIMITS_PROBABILITY = 0.3
 DISRUPTIVE_NODE_PROBABILITY = 0.2
 
@@ -57,8 +60,8 @@ def draw_random_environment(rng: Random) -> Conditions:
 def draw_node_raft_settings(rng: Random, cluster_limits: Limits, *, has_membership_changes: bool) -> Limits:
     """Returns random Raft settings for one node, in a cluster whose nodes may have different settings.
 
-    Some nodes run without pre-vote and leader stickiness. That never happens if the membership changes, because a
-    removed node would then disrupt the cluster forever.
+    The settings may turn off pre-vote and leader stickiness, which prevent needless elections. Both stay on in a run
+    with membership changes, because a removed node would otherwise disrupt the cluster forever.
     """
     limits = _draw_limits(rng)
     if has_low_snapshot_threshold(cluster_limits):

@@ -24,7 +24,8 @@ from splitbrain.harness.config.import_workload_file import (
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.workload import Workload
 
-# Users could give these names to their own workloads before a built-in one had them. Such a file takes precedence.
+# A user's workload may replace a built-in workload with one of these names. Users may have chosen such a name before
+# the built-in workload existed, and their files must keep working.
 REPLACEABLE_BUILT_IN_WORKLOADS = frozenset({"watch"})
 
 _source_files_by_workload: dict[str, str] = {}
@@ -107,7 +108,8 @@ def _validate_user_workload(workload: Workload, path: Path, file: str) -> None:
     if source is None:
         may_replace = workload.name in REPLACEABLE_BUILT_IN_WORKLOADS
     else:
-        # Adapters may share a workload, or use the same name for different ones. Each run registers its own again.
+        # Two files may define the same workload name if one of the files is an adapter. Several adapters can be tested
+        # in one process, and each run registers its own adapter's workloads again.
         may_replace = source == str(path) or bool({source, str(path)} & _adapter_files)
     if workload.name in WORKLOADS and not may_replace:
         raise UserWorkloadError(f"{file} has a workload {workload.name!r}, but that name is taken: choose another one")
@@ -119,7 +121,10 @@ def _validate_user_workload(workload: Workload, path: Path, file: str) -> None:
 
 
 def _sample_operation_kinds(workload: Workload) -> set[str]:
-    """Returns the operation names, such as "read", that occur in the workload's first operation and its final reads."""
+    """Returns a sample of the workload's operation types, such as "read".
+
+    The sample has the type of the first generated operation, and the type that the final reads use.
+    """
     # An exception in the user's generator is ignored here, because the run reports it with its file and line.
     with contextlib.suppress(Exception):
         first_operation = workload.make(1).next_op(0, 1)

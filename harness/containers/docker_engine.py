@@ -57,7 +57,7 @@ class DockerNetwork(msgspec.Struct, frozen=True):
     interface: str
 
     def address(self, last_octet: int) -> str:
-        """Returns the address of the subnet that ends in `last_octet`."""
+        """Returns an IP address in this network. For example, `last_octet` 5 in 10.1.2.0/24 gives "10.1.2.5"."""
         return str(ipaddress.IPv4Network(self.subnet)[last_octet])
 
 
@@ -131,8 +131,8 @@ def _is_owner_dead(labels: dict[str, str]) -> bool:
     except ProcessLookupError:
         return True
     except PermissionError:
-        # The pid belongs to a process of another user. If /proc hides that process, assume that the owner is still
-        # alive.
+        # A process of another user has this pid. If its start time can be read, it differs from the recorded one, so
+        # the pid has been reused. If /proc hides the process, assume that the original process is still alive.
         return bool(format_owner_process_label(int(pid)))
     return True
 

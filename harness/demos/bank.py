@@ -1,7 +1,7 @@
 """Simulates two clients that withdraw money from one bank account at the same time, through different replicas.
 
 The account holds 100. Client A withdraws 70, and client B withdraws 50. If each replica checked only its own copy of
-the balance, both clients would be paid. The demo derives its explanation from the committed log and the history.
+the balance, both clients would be paid. The demo then explains what happened, based on the Raft log and the history.
 """
 
 from __future__ import annotations
@@ -32,7 +32,8 @@ SHARED_ACCOUNT = ACCOUNTS[0]
 WITHDRAWALS = {"A": (ACCOUNTS[1], 70), "B": (ACCOUNTS[2], 50)}
 # The nodes to which client A and client B send their withdrawals.
 CLIENT_NODES = ("n1", "n2")
-# Neither client may talk to the leader directly, or its withdrawal would always win the race.
+# The demo's two clients use n1 and n2, so n3 must be the leader. A client that talked to the leader directly would
+# always get its withdrawal committed first.
 REQUIRED_LEADER = "n3"
 # The bug shows only if both withdrawals check the balance before either one is committed. Slow disks delay the commits
 # long enough for that.
@@ -44,7 +45,7 @@ HistoryEvent = dict[str, Any]
 
 
 class BankDemoResult(msgspec.Struct, frozen=True):
-    """The course and result of the two withdrawals on one build of the node."""
+    """The result of the demo in which two clients withdraw money at once, with a step-by-step explanation."""
 
     build: str
     steps: tuple[str, ...]
@@ -67,7 +68,7 @@ class CommitRecorder(StepObserver):
 
 
 def run_bank_demo(build: str) -> BankDemoResult:
-    """Simulates the two withdrawals on a build, and explains the result step by step."""
+    """Simulates two clients that withdraw from one bank account at once, and explains the result step by step."""
     recorder, history = _simulate_with_required_leader(build)
     completions = sorted(filter(_is_withdrawal_completion, history), key=lambda event: event["worker"])
     paid = sum(event["value"]["amount"] for event in completions if event["type"] == "ok")

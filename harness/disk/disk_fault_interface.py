@@ -31,13 +31,14 @@ class SyncCounts(msgspec.Struct, frozen=True):
     requested: int = 0
     failed: int = 0
     delayed: int = 0
-    waiting: int = 0  # Unlike the other counts, `waiting` covers only the syncs that are being delayed right now.
+    waiting: int = 0  # The number of syncs that are being delayed right now.
 
 
 class TrapMode(enum.StrEnum):
-    """Says what happens to the system call at which a node is to be crashed: it is blocked, completed or failed."""
+    """Says whether a node is stopped before a chosen system call, is stopped after it, or gets an error from it."""
 
-    BEFORE = "before"  # The call is blocked, and so are all later calls on the node's files.
+    # The chosen system call is blocked before it runs. All later calls on the node's files are blocked too.
+    BEFORE = "before"
     # With `AFTER`, the call completes, and the process is then stopped so that it can be killed at that spot.
     AFTER = "after"
     FAIL = "fail"  # The call returns an error.
@@ -46,15 +47,17 @@ class TrapMode(enum.StrEnum):
 class TrapSpec(msgspec.Struct, frozen=True):
     """Describes a breakpoint (trap) on file system calls: at which calls it stops the node, and in which way."""
 
-    # `mode` is the default way to stop the node, for calls that `modes` does not list. None lets those calls run.
+    # `mode` says what happens at a system call that has no entry in `modes`. With None, such a call runs normally.
     mode: TrapMode | None
     avoid: frozenset[str] = frozenset()
     only: str | None = None
-    # If `pattern` is set, only calls that match this glob can stop the node. An example is `sync wal/*.wal`.
+    # If `pattern` is set, such as `sync wal/*.wal`, the node is paused or given an error only at matching system calls.
     pattern: str | None = None
-    # Each key of `modes` is a call with a path, such as `sync wal/*.wal`, or a call on any path, such as "sync".
+    # `modes` says what happens at specific system calls, such as stopping the node before the call. The key `sync
+    # wal/*.wal` applies to syncs of those files, and the key "sync" to syncs of any other file.
     modes: dict[str, TrapMode] = {}
-    # The calls in `startup` can stop the node only after it has finished starting (see `Disks.end_startup`).
+    # The breakpoint ignores these system calls while the node is starting, that is, until `Disks.end_startup` is
+    # called.
     startup: frozenset[str] = frozenset()
 
     def mode_at(self, point: str) -> TrapMode | None:
@@ -69,7 +72,8 @@ class TrapSpec(msgspec.Struct, frozen=True):
 def crash_point_matches_glob(point: str, pattern: str) -> bool:
     """Returns whether a file system call matches a pattern, which consists of a call name and a path glob.
 
-    For example, the pattern `sync wal/*.wal` matches the point `sync member/wal/*-*.wal`.
+    For example, the call `sync member/wal/*-*.wal` matches the pattern `sync wal/*.wal`. The call's own path contains
+    `*` because numbers in file names are recorded that way.
     """
     kind, _, path = point.partition(" ")
     wanted_kind, _, glob = pattern.partition(" ")
@@ -80,14 +84,15 @@ def crash_point_matches_glob(point: str, pattern: str) -> bool:
 
 @prepare_for_threads
 class TrapState(msgspec.Struct, frozen=True):
-    """Reports which file system calls a node has made since a trap was set, and at which call it was stopped."""
+    """Lists the file system calls that a node has made while being watched, and says at which call it was stopped."""
 
     fired_at: str | None
     # `seen` lists the distinct file system calls that the node has made, in order.
     seen: tuple[str, ...]
-    # `repeats` counts how many calls in a row, up to now, were repetitions of calls in `seen`.
+    # `repeats` counts the file system calls that the node has made since it last made a new kind of call.
     repeats: int = 0
-    # If the node is to be killed after a call, `has_stopped` says that the call is done and the process is stopped.
+    # `has_stopped` is True once the node has completed the chosen system call and its process has stopped. This applies
+    # only to `TrapMode.AFTER`.
     has_stopped: bool = False
 
 
@@ -99,7 +104,10 @@ class Disks(Protocol):
         ...
 
     def remove_sync_fault(self, node: str, fault: SyncFault) -> None:
-        """Undoes one call of `add_sync_fault` with an equal fault. All delayed syncs continue at once."""
+        """Removes a fault that `add_sync_fault` has added. All delayed syncs continue at once.
+
+        If the same fault was added several times, only one instance is removed.
+        """
         ...
 
     def sync_counts(self, node: str) -> SyncCounts: ...
@@ -113,9 +121,10 @@ class Disks(Protocol):
         ...
 
     def prepare_power_cut(self, node: str) -> None:
-        """Makes the tracking of synced data exact until the power cut, by copying a file at each of its syncs.
+        """Makes sure that the next simulated power cut will know exactly which data was synced.
 
-        This slows the node down.
+        Until then, a file is copied at every one of its syncs. This slows the node down, so at other times a frequently
+        synced file is copied only now and then.
         """
         ...
 
@@ -124,10 +133,11 @@ class Disks(Protocol):
         ...
 
     def cut_power(self, node: str, seed: int, *, strict_names: bool = False) -> dict[str, Any]:
-        """Discards the unsynced data of a node that has exited, and returns the fields of `PowerCutLosses`.
+        """Simulates a power cut by discarding the unsynced data of a node that has exited.
 
-        `seed` chooses which unsynced changes survive anyway; with 0, none does. With `strict_names`, a file's creation,
-        rename or removal counts as synced only after a sync of its directory.
+        Returns a summary of the lost data: a `PowerCutLosses` as a dict. If `seed` is 0, all unsynced changes are lost.
+        Any other seed keeps a random part of them. With `strict_names`, a file's creation, rename or removal is durable
+        only after a sync of its directory.
         """
         ...
 
@@ -136,20 +146,23 @@ class Disks(Protocol):
         ...
 
     def arm_trap(self, node: str, trap: TrapSpec) -> None:
-        """Sets a breakpoint (trap): records the node's file system calls, and stops the node at the first that matches.
+        """Sets a breakpoint (trap) that stops the node at the first file system call that `trap` describes.
 
-        A trap may be armed before the node's first start.
+        The node's calls are also recorded from now on. The breakpoint may be set before the node's first start.
         """
         ...
 
     def end_startup(self, node: str) -> None:
-        """Marks the node's startup as finished. The trap then stops ignoring the calls in `TrapSpec.startup`."""
+        """Marks the node as started. The system calls that were ignored during its startup can now trigger a crash."""
         ...
 
     def trap_state(self, node: str) -> TrapState: ...
 
     def close_trap(self, node: str) -> str | None:
-        """Disables the breakpoint (trap), and returns the system call at which it has stopped the node, or None."""
+        """Cancels the request to stop the node at a system call.
+
+        If the node has already been stopped, returns the call at which that happened. Otherwise returns None.
+        """
         ...
 
     def release_trap(self, node: str) -> None:
@@ -157,9 +170,9 @@ class Disks(Protocol):
         ...
 
     def fail_trap(self, node: str) -> None:
-        """Makes the system call at which the node is blocked return an error, and lets its other calls continue.
+        """Returns an I/O error from the node's blocked system call, and lets the node continue.
 
-        The call must have been blocked in `TrapMode.BEFORE`. No further calls are blocked.
+        This works only if the call was blocked before it ran (`TrapMode.BEFORE`). No further calls are blocked.
         """
         ...
 

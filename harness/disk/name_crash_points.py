@@ -23,7 +23,8 @@ class SyscallSignature(NamedTuple):
     """Says what a system call does, such as "rename", and which of its arguments identify the file."""
 
     kind: str
-    # The argument at `fd_index` is the file, or the base directory of its path. None means the working directory.
+    # `fd_index` says which argument of the system call is a file descriptor, as in fsync(fd) or openat(dirfd, path). It
+    # is None if the call takes only a path, which is then relative to the working directory.
     fd_index: int | None
     path_index: int | None
 
@@ -37,7 +38,7 @@ SYSCALL_SIGNATURES = {
     "openat2": SyscallSignature("open", 0, 1),
     "mkdir": SyscallSignature("create", None, 0),
     "mkdirat": SyscallSignature("create", 0, 1),
-    # The crash point of a rename or link uses the new name, because the old one is often a random temporary name.
+    # A rename or link is identified by its new path, because the old path is often a random temporary name.
     "link": SyscallSignature("create", None, 1),
     "linkat": SyscallSignature("create", 2, 3),
     "rename": SyscallSignature("rename", None, 1),
@@ -70,7 +71,10 @@ class CrashPointNamer:
         self._cached_points.clear()
 
     def crash_point_of_call(self, listener: SeccompListener, call: SystemCall) -> str | None:
-        """Returns the call's name, such as `create snap/*.snap`, or None if it changes nothing in the data folder."""
+        """Returns a label for a system call, such as `create snap/*.snap`: the kind of call and a file pattern.
+
+        Returns None if the call changes nothing in the data folder.
+        """
         signature = SYSCALL_SIGNATURES.get(call.name)
         if signature is None:
             return None
@@ -86,14 +90,14 @@ class CrashPointNamer:
             if kind == "open":
                 kind = _call_kind_of_open(listener, call, exists=exists)
         except (OSError, OverflowError):
-            # The path cannot be read if the process has died or the arguments are invalid. No file changes then.
+            # The process has died, or the call's arguments are invalid. In both cases the call changes no file.
             return None
         if kind is None or (kind == "create" and exists) or (kind == "unlink" and not exists):
             return None
         return f"{kind} {replace_path_counters_with_wildcards(str(relative_path))}"
 
     def _crash_point_of_fd_call(self, call: SystemCall, kind: str) -> str | None:
-        """Returns the name, such as `sync wal/*.wal`, of a call on a file descriptor.
+        """Returns a label such as `sync wal/*.wal` for a system call that takes a file descriptor, such as fsync.
 
         Such calls are very frequent, so the result is cached.
         """

@@ -44,13 +44,15 @@ class DiskDaemonClient:
 
     def __init__(self, error_log: IO[bytes], on_error: Callable[[BaseException], None]) -> None:
         """Creates a client whose daemons start on demand. `on_error` is called if a daemon exits unexpectedly."""
-        # Daemons start later and write to this log. The caller may have closed it by then, so its descriptor is copied.
+        # The log's file descriptor is duplicated, because the caller may close `error_log` before all disk daemons have
+        # been started.
         self._error_log = open(error_log.name, "ab", opener=lambda *_: os.dup(error_log.fileno()))  # noqa: SIM115
         self._on_error = on_error
         self._daemons: dict[str, DaemonProcess] = {}
         self._servers_by_launcher_folder: dict[Path, socket.socket] = {}
         self._nodes_with_intercepted_writes: set[str] = set()
-        # A node has no daemon before its first start, so a crash that is requested earlier is kept here until then.
+        # Requests to stop a node at a system call, made before the node's first start. They are kept here until the
+        # process that intercepts the node's calls has started.
         self._pending_traps: dict[str, TrapSpec] = {}
         # These messages say why the processes in a node's container cannot be inspected.
         self._inspection_errors: dict[str, str] = {}
@@ -58,14 +60,18 @@ class DiskDaemonClient:
     def _attach_launcher(
         self, node: str, data_folder: Path, launcher_socket: socket.socket, mounts: MountTable | None = None
     ) -> None:
-        """Sends the seccomp filter to the process that launches a node, and hands the socket to the disk daemon."""
+        """Sets up the interception of a starting node's file system calls.
+
+        `launcher_socket` leads to the process that launches the node. This method sends that process a seccomp filter.
+        It then passes the socket to the daemon that will handle the intercepted calls.
+        """
         if node not in self._daemons:
             name = f"the disk daemon of {node}"
             self._daemons[node] = DaemonProcess(name, DISK_DAEMON_MODULE, self._error_log, self._on_error)
         syscalls = SYNC_SYSCALLS | FILE_CHANGE_SYSCALLS
         if node in self._nodes_with_intercepted_writes:
             syscalls |= WRITE_SYSCALLS
-        # The node's container may have been killed since the launcher connected.
+        # Sending fails if the node's container has just been killed. That is harmless, so the error is ignored.
         with suppress(ConnectionError):
             launcher_socket.send(serialize_seccomp_filter(syscalls))
         self._daemons[node].rpc.call_method(
@@ -94,8 +100,8 @@ class DiskDaemonClient:
 
     def create_launcher_folder(self, node: str, data_folder: Path) -> Path:
         """Creates a folder with the Unix socket through which a node's container receives its seccomp filter."""
-        # The container may run as any user, so everybody may use the socket. The outer folder is private, which keeps
-        # the other users of this machine away.
+        # The container may run as any user, so its Unix socket must be open to all users. To keep other users of this
+        # machine out, the socket's folder is placed inside a private folder.
         private_folder = Path(tempfile.mkdtemp(prefix=temp_folder_prefix()))
         folder = private_folder / "disk"
         folder.mkdir()
@@ -111,7 +117,7 @@ class DiskDaemonClient:
         return folder
 
     def _accept_launchers(self, server: socket.socket, node: str, data_folder: Path) -> None:
-        """Accepts one connection for each start of the node's container, until `close` shuts the server down."""
+        """Accepts a connection from the node's container each time that it starts, until `close` is called."""
         with suppress(OSError, HostError):
             while True:
                 launcher_socket, _ = server.accept()
@@ -122,7 +128,7 @@ class DiskDaemonClient:
     def _read_mounts_of_launcher(
         self, node: str, data_folder: Path, launcher_socket: socket.socket
     ) -> MountTable | None:
-        """Returns the mounts of the container whose launcher waits for its filter, or None if they cannot be read."""
+        """Returns the mounts of the container at the other end of the socket, or None if they cannot be read."""
         pid, uid, _ = UCRED.unpack(launcher_socket.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, UCRED.size))
         if not pid:
             self._inspection_errors[node] = (
@@ -136,7 +142,7 @@ class DiskDaemonClient:
                 f"{node} runs as user {uid}, whose processes Splitbrain may not inspect: run Splitbrain as root"
             )
         except OSError:
-            pass  # The container has been killed since the launcher connected.
+            pass  # The container has just been killed, so it has no mounts to read.
         return None
 
     def close(self) -> None:

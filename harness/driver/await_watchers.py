@@ -1,10 +1,9 @@
 """Waits at the end of a run until every watcher has received the last acknowledged change.
 
-A watcher first gets a moment to catch up on the stream that it has. The connection of that stream may have died
-unnoticed during a fault, so a watcher that is still behind then resumes on a new stream. The checker decides from the
-recorded operations whether a stream has stalled (`checker/models/watch.py`).
+A watcher is a client that receives a stream of changes, like an etcd watch. A fault may have silently broken its
+connection. So a watcher that is still behind after a short wait opens a new stream.
 
-A node with a damaged file may stop serving watches. It is reported as unresponsive then, which is no violation.
+The checker decides later whether a stream has stalled (`checker/models/watch.py`).
 """
 
 from __future__ import annotations
@@ -27,14 +26,18 @@ OLD_STREAM_TIMEOUT_NS = 2 * SECOND
 
 
 def await_watchers(loop: LoopState) -> None:
-    """Lets the watchers of each node catch up. Does nothing unless the cluster has fully recovered."""
+    """Waits until the watch clients of every node have received the last acknowledged change.
+
+    Does nothing unless the cluster has fully recovered from its faults.
+    """
     log = loop.log
     if not loop.newest_revisions or loop.unhealed_nodes or log.unread_keys or log.unresponsive_nodes:
         return
     loop.progress.print_message("waiting until all watchers have received the last change")
     worker_by_node = {loop.home_node_of(worker): worker for worker in loop.workers}
     damaged_nodes = corrupted_nodes(log)
-    # The wait ends at the first watcher that stays behind, so a damaged node must not come before a healthy one.
+    # Test the healthy nodes first, and nodes with damaged files last. The loop below stops as soon as one watch is
+    # stuck, which is likely on a damaged node.
     nodes = sorted(loop.nodes_expected_to_serve(), key=lambda node: node in damaged_nodes)
     for workload, revision in loop.newest_revisions.items():
         for node in nodes:
@@ -45,7 +48,10 @@ def await_watchers(loop: LoopState) -> None:
 
 
 def _catch_up(loop: LoopState, worker: Worker, op: Op) -> bool:
-    """Returns whether the watcher has passed the revision `until`. Reports the node if its watches keep failing."""
+    """Waits until a watch client has received all changes up to the revision `until`. Returns whether it has.
+
+    If its watch requests keep failing, the node that serves them is recorded as unresponsive.
+    """
     result = _run_watch(loop, worker, op, round(OLD_STREAM_TIMEOUT_NS * loop.log.time_scale))
     is_damaged = loop.home_node_of(worker) in corrupted_nodes(loop.log)
     deadline_ns = loop.new_recovery_deadline()
@@ -60,7 +66,9 @@ def _catch_up(loop: LoopState, worker: Worker, op: Op) -> bool:
         if result is not None and result["next"] > result["start"]:
             deadline_ns = loop.new_recovery_deadline()
         elif result is not None and result["next"] <= op.value["until"]:
-            # The new stream has stalled. At a healthy node, the checker reports that.
+            # The watch was reopened, but still delivers no changes. On a healthy node that is a violation, which the
+            # checker finds in the history. A node with damaged files may stop serving, so it is only recorded as
+            # unresponsive.
             if is_damaged:
                 _report_unresponsive_node(loop, worker, op)
             return False
@@ -68,9 +76,11 @@ def _catch_up(loop: LoopState, worker: Worker, op: Op) -> bool:
 
 
 def _resume_and_wait(loop: LoopState, worker: Worker, op: Op, *, may_stall: bool) -> dict[str, Any] | None:
-    """Replaces the watcher's stream, and waits on the new one.
+    """Reopens a watch, and waits for it to deliver changes.
 
-    The checker blames a stall only on an operation that both resumes and waits, so `may_stall` separates the two.
+    Normally both steps form one operation, and the checker reports a violation if no change arrives. Pass `may_stall`
+    if the node is allowed to deliver nothing. The steps are then sent as two operations, which the checker does not
+    report.
     """
     timeout_ns = loop.recovery_timeout_ns
     if not may_stall:
@@ -82,7 +92,8 @@ def _resume_and_wait(loop: LoopState, worker: Worker, op: Op, *, may_stall: bool
 
 
 def _report_unresponsive_node(loop: LoopState, worker: Worker, op: Op) -> None:
-    # If no watch has ever worked, the adapter may have a wrong path or password. The checker's verdict is then unknown.
+    # Blame the node only if some watch has worked in this run. If none has, the adapter may simply be misconfigured,
+    # for example with a wrong password. The checker's verdict is then unknown.
     if loop.has_watch_delivered_change:
         loop.log.unresponsive_nodes.append((op.workload, loop.home_node_of(worker)))
 

@@ -1,11 +1,11 @@
 """Runs the phases in which clients send operations: first without faults (the baseline), and then with faults.
 
-A run passes only if it has tested enough, for example if enough operations have succeeded. If more time can meet such a
-pass criterion, the run is extended to at most twice its planned length: either the baseline lasts longer, or extra
-faults follow the planned ones.
+A run passes only if it has tested enough, for example if enough operations have succeeded. A run that falls short may
+be extended to at most twice its planned length. Either the baseline lasts longer, or extra faults follow the planned
+ones.
 
-Replays and chaos runs are not extended. They end as planned, unless a scripted fault (one that never overlaps
-another) is active at that time. Then they end when that fault has finished.
+Replays and runs with `--faults chaos` are not extended in this way. They run past their planned end only to let a fault
+with several steps finish.
 """
 
 from __future__ import annotations
@@ -62,8 +62,8 @@ def run_load(loop: LoopState, until_ns: int) -> None:
 def run_baseline(loop: LoopState) -> None:
     """Runs the fault-free first phase of a run, which shows that the store works at all.
 
-    The phase lasts until enough operations of each kind have succeeded. If that takes longer than planned, all faults
-    and the end of the run are postponed by the same time.
+    The phase lasts until enough operations of each kind have succeeded. If it takes 2 s longer than planned, for
+    example, all faults and the end of the run move 2 s later.
     """
     log = loop.log
     if loop.latest_end_ns == loop.end_ns:
@@ -107,8 +107,8 @@ def extend_run_until_pass_criteria_met(loop: LoopState) -> None:
     if not _can_extend_run(loop):
         return
     if log.faults_delayed:
-        # Faults that were postponed may still be waiting. They are cancelled first, so that they count as missing when
-        # the next line works out whether the run has tested enough.
+        # Some faults were delayed because the cluster was slow to recover. Cancel any that are still waiting, so that
+        # the next line sees how many faults really ran.
         end_or_cancel_remaining_faults(loop)
     unmet = find_criteria_needing_longer_run(log)
     if not unmet:
@@ -117,8 +117,8 @@ def extend_run_until_pass_criteria_met(loop: LoopState) -> None:
     _announce_extension(loop, unmet)
     end_or_cancel_remaining_faults(loop)
     loop.end_ns = loop.latest_end_ns
-    # Checking whether the run has tested enough by now means scanning its whole history. So the longer the run, the
-    # less often that is checked.
+    # The loop below checks repeatedly whether the run can pass yet. Each check scans the whole history, so long runs
+    # check less often.
     check_interval_ns = max(RETRY_INTERVAL_NS, loop.plan.end_ns // 100)
     while unmet or loop.fault_scheduler.active_faults:
         if loop.elapsed_ns() >= loop.latest_end_ns or loop.should_stop_load():
@@ -137,9 +137,8 @@ def extend_run_until_pass_criteria_met(loop: LoopState) -> None:
 def _can_extend_run(loop: LoopState) -> bool:
     """Returns whether the run may last longer than planned.
 
-    It may not if the cluster has had time to elect a leader since the last fault, but has still served no operation.
-    The cluster must recover within a time limit, and a longer run would give it extra time, which could hide a liveness
-    violation.
+    Returns False if the cluster seems stuck: it has served no operation since the last fault, despite having had time
+    to elect a leader. Extra time could let a stuck cluster recover, which would hide a liveness violation.
     """
     if loop.end_ns >= loop.latest_end_ns or loop.should_stop_load():
         return False
@@ -160,8 +159,8 @@ def _announce_extension(loop: LoopState, unmet: Collection[PassCriterion]) -> No
 def update_progress_line(loop: LoopState, now_ns: int) -> None:
     """Updates the progress line four times per second, and also after every 1,000 operations.
 
-    In a simulation, these are simulated seconds, each of which can take minutes of real time. Counting operations too
-    keeps the line moving in that case.
+    The simulator uses simulated time, and one simulated second can take minutes. There, the operation count keeps the
+    line from freezing.
     """
     operation_count = len(loop.log.completions)
     tick = now_ns * PROGRESS_UPDATES_PER_SECOND // SECOND + operation_count // OPS_PER_PROGRESS_UPDATE

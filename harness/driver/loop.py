@@ -69,10 +69,11 @@ def create_run_loop_state(
         load = _create_generated_load(plan, cluster.timing, timeouts)
     else:
         load = ScriptedLoad(operations, timeouts)
-    # A run that has tested too little to pass may be extended to twice its length, with three exceptions.
-    # A replay must end when its recorded operations do.
-    # A run that starts its faults at once is one of thousands of short runs in a search for bugs, and must stay short.
-    # A run that repeats an extended run already has the extended length.
+    # A run needs enough successful operations and faults to pass. If it falls short, it may be extended to at most
+    # twice its length. These runs are never extended:
+    # - A replay of recorded operations. It must end when the recording does.
+    # - A run that starts its faults at once. Such runs are for searching for bugs quickly, and must stay short.
+    # - A run that copies its timing from an extended run. It is long enough already.
     may_extend = not is_replay and log.baseline_end_ns > 0 and not log.planned_faults_end_ns
     latest_end_ns = plan.end_ns * 2 if may_extend else plan.end_ns
     return LoopState(
@@ -106,8 +107,8 @@ def _create_generated_load(plan: Plan, timing: ClusterTiming, timeouts: TimeoutS
     read_only_clients = range(0)
     node_count = len(plan.topology.client_nodes)
     if timing.has_read_only_clients and has_reads and plan.concurrency >= 2 * node_count:
-        # The last few clients only read, one for each node. Clients are assigned to nodes round-robin, so any
-        # `node_count` consecutive clients belong to different nodes.
+        # Give each node one client that only reads. Clients are assigned to nodes round-robin, so the last `node_count`
+        # clients cover every node once.
         read_only_clients = range(plan.concurrency - node_count, plan.concurrency)
     load = GeneratedLoad(mix, timeouts, plan.rate, plan.seed, plan.concurrency, read_only_clients)
     if not plan.side:
@@ -171,9 +172,10 @@ def _start_run(loop: LoopState) -> bool:
 
 
 def _await_first_leader(loop: LoopState) -> tuple[list[NodeEvent], bool]:
-    """Polls until each role with a leader has elected one, or an invariant breaks.
+    """Waits until the cluster has elected its first leader. Stops early if a node reports a broken invariant.
 
-    Returns the events so far, and False on a timeout.
+    If the store has several groups of nodes (roles) that elect leaders, this waits for all of them. Returns the node
+    events received so far, and a flag that is False if the wait timed out.
     """
     if not loop.plan.has_leader:
         return [], True

@@ -1,9 +1,11 @@
-"""Prepares scripted faults, which never overlap another fault, for replaying and minimizing a failure.
+"""Adapts faults with several steps ("scripted faults"), so that a failed run can be replayed and minimized.
 
-Examples are crashes at a chosen system call, and compound faults. Their fault types have the flag `exclusive`.
+An example is a crash at a chosen system call. No other fault runs at the same time as a scripted fault (see
+`FaultType.exclusive`).
 
-Such a fault waits for writes, elections and restarts. So its duration differs in each run, and all later faults shift.
-A replay therefore needs extra time, and its clients must run until the faults are over.
+Between its steps, a scripted fault waits for writes, elections and restarts. So it takes a different time in each run,
+and may delay all later faults. A replay therefore needs extra time, and its clients must keep running until the last
+fault has ended.
 """
 
 from __future__ import annotations
@@ -40,18 +42,19 @@ def is_scripted_fault(fault: Fault) -> bool:
 
 
 def has_scripted_faults(scenario: Scenario) -> bool:
-    """Returns whether the scenario runs on real nodes and has a fault that must not overlap any other fault."""
+    """Returns whether the scenario runs on real nodes and has a multi-step fault, such as a crash at a system call."""
     return scenario.plan.cluster != "sim" and any(map(is_scripted_fault, scenario.faults))
 
 
 def adapt_scripted_faults_for_replay(scenario: Scenario, reached_fault_ids: Collection[str]) -> Scenario:
-    """Adapts a scenario for a replay if it has scripted faults, which take several steps and never overlap.
+    """Prepares a scenario with scripted (multi-step) faults for a replay.
 
-    Faults that never started in the original run are dropped. A fault chooses where to crash the node only when it
-    starts, so a faster replay that reached them would test something new.
+    Faults that never started in the original run are dropped. A faster replay might get far enough to start them, and
+    would then test something that the original run did not.
 
-    The recorded client operations are dropped too, and the clients generate new ones. The recording has gaps wherever
-    the original cluster was unavailable, and the replay's outages will come at other times.
+    The clients generate new operations instead of replaying the recorded ones. The recording has gaps wherever the
+    original cluster was down. Outages come at other times in a replay, so those gaps would leave a working cluster
+    idle.
     """
     plan = scenario.plan
     baseline_end_ns = scenario.periods[0] or plan.baseline_ns
@@ -60,11 +63,11 @@ def adapt_scripted_faults_for_replay(scenario: Scenario, reached_fault_ids: Coll
     faults = remove_dangling_references(reached_faults, faults_end_ns)
     last_start_ns = max((fault.at for fault in faults if isinstance(fault.at, int)), default=0)
     faults_end_ns = max(faults_end_ns, last_start_ns + extra_run_time_for_slow_faults_ns(faults))
-    # Derive the duration from the faults instead of keeping the original one. The original run may have been far too
-    # long, if its last fault kept waiting for a node that could not start.
+    # End the replay shortly after its faults. The original run's duration is not reused, because that run may have
+    # spent a long time waiting for a node that could not start.
     plan = replace(plan, seconds=round((faults_end_ns + LOAD_AFTER_FAULTS_NS) / SECOND, 1))
-    # These are the times at which the faults begin, end, and were planned to end. Setting the third one marks the run
-    # as already extended, which keeps the replay from adding faults of its own.
+    # The values are (start of the faults, actual end, planned end). A planned end is normally recorded only for a run
+    # that was extended with extra faults. Setting it here keeps the replay from being extended.
     periods = baseline_end_ns, faults_end_ns, faults_end_ns
     return replace(scenario, plan=plan, faults=faults, operations=None, periods=periods)
 
@@ -84,9 +87,10 @@ def extra_run_time_for_slow_faults_ns(faults: Sequence[Fault]) -> int:
 
 
 def close_gaps_between_faults(faults: Sequence[Fault], max_gap_ns: int) -> list[Fault]:
-    """Moves faults earlier, so that at most `max_gap_ns` passes idly before and after each scripted fault.
+    """Moves faults earlier to cut idle time next to faults with several steps, such as `crash`.
 
-    The faults must have fixed times, and be sorted by their start.
+    At most `max_gap_ns` of idle time remains before and after such a fault. All faults must have fixed times, and be
+    sorted by their start.
     """
     moved_faults: list[Fault] = []
     shift_ns = 0
@@ -99,24 +103,25 @@ def close_gaps_between_faults(faults: Sequence[Fault], max_gap_ns: int) -> list[
 
 
 def disable_torn_writes(fault: Fault) -> Fault:
-    """Returns a copy of the fault whose power cut loses all unsynced data instead of a random part of it.
+    """Returns a copy of the fault in which a power cut loses all unsynced data.
 
-    This is easier to reproduce, because the part that survives differs between runs even with the same seed.
+    Otherwise a random part of that data may survive. The part differs between runs even with the same seed, which makes
+    a failure hard to reproduce.
     """
     return _override_active_parameters(fault, {"survives": 0})
 
 
 def generate_simpler_crash_faults(fault: Fault) -> Iterator[Fault]:
-    """Yields simpler variants of a `crash` fault, which may crash a node several times.
+    """Yields simpler copies of a `crash` fault, which may crash a node several times in a row.
 
-    The first variants keep only one of the crashes each, starting with the last crash. The remaining variants each turn
-    off one option, such as a second restart.
+    The first copies each keep a single crash, starting with the last crash. The remaining copies each drop one optional
+    step, such as making the crashed node the leader.
     """
     if fault.family != CRASH.name:
         return
     first_crash_only = _override_active_parameters(fault, SINGLE_CRASH_PARAMETERS)
-    # The fault's top-level parameters also describe its first crash. Remove those, or else a variant that keeps only a
-    # later crash would inherit them.
+    # The fault's first crash is described by top-level parameters such as `point`. Remove those, so that they do not
+    # leak into a copy of the fault that keeps only the second or third crash.
     shared_parameters = {
         name: value for name, value in first_crash_only.parameters.items() if name not in Crash.__struct_fields__
     }
@@ -134,7 +139,7 @@ def generate_simpler_crash_faults(fault: Fault) -> Iterator[Fault]:
 
 
 def split_maintenance_fault_by_action(fault: Fault, actions: Sequence[str]) -> Iterator[Fault]:
-    """Yields simpler variants of a `maintenance` fault, each limited to one of the maintenance `actions`."""
+    """Splits a `maintenance` fault into simpler faults that each run just one action, such as a compaction."""
     if fault.family == MAINTENANCE.name and "action" not in fault.parameters:
         for action in actions:
             yield replace(fault, parameters={**fault.parameters, "action": action})

@@ -1,8 +1,8 @@
 """Summarizes a failing simulated run in at most twelve lines: operations, faults, node events and the violation.
 
-The lines come from the nodes' protocol events, the history and the phases of the faults, in chronological order. Each
-kind of event has a weight, which increases if the event mentions a node, term or index of the violation. The lightest
-events are dropped until the rest fits, and consecutive events of the same kind are merged into one line.
+The events are listed in chronological order, and consecutive events of the same kind share one line. If there are too
+many lines, the least important events are dropped. An event's importance depends on its kind, and is higher if the
+event mentions a node, term or index of the violation.
 """
 
 from __future__ import annotations
@@ -56,7 +56,10 @@ class SummaryEvent(msgspec.Struct, frozen=True):
 
 
 class TracedSimulation(msgspec.Struct):
-    """Holds a simulated run and its nodes' protocol events. They are sorted by `t`, the time since the run's start."""
+    """Holds a simulated run and its nodes' protocol events.
+
+    The events are sorted by their field `t`, the time since the start of the run.
+    """
 
     run: SimulatedRun
     events: list[dict[str, Any]]
@@ -136,7 +139,8 @@ def _format_heaviest_events(events: Sequence[SummaryEvent], max_lines: int) -> l
         lines = _format_event_lines([event for event in events if event.weight >= min_weight])
         if len(lines) <= max_lines:
             return lines
-    # Even the most important events need too many lines, so the lines in the middle are replaced by their count.
+    # The summary is still too long, even with only the most important events. So replace its middle lines with a note
+    # such as "(5 similar)".
     head_count = max_lines // 2
     omitted_count = len(lines) - max_lines + 1
     return [*lines[:head_count], f"({omitted_count} similar)", *lines[head_count + omitted_count :]]
@@ -154,7 +158,10 @@ def _format_event_lines(events: Sequence[SummaryEvent]) -> list[str]:
 
 
 def _merge_events_into_line(events: list[SummaryEvent]) -> str:
-    """Merges events of one kind. Subjects that did the same share a phrase, and semicolons separate the phrases."""
+    """Combines events of one kind into one line, such as "n1 and n2 vote for n1 in term 3".
+
+    Events that cannot share a phrase are separated by semicolons.
+    """
     if events[0].kind == "committed":
         # A node's last commit implies all of its earlier commits.
         events = list({event.subject: event for event in events}.values())
@@ -312,7 +319,10 @@ def _format_value(value: Any) -> str:
 
 
 def _summarize_fault_steps(faults: Sequence[Fault], steps: Sequence[FaultProgress]) -> Iterator[SummaryEvent]:
-    """Yields a summary event for the start and for the end of each fault. `subject` holds its whole text."""
+    """Yields a summary event for the start and for the end of each fault.
+
+    The whole sentence goes into the event's `subject` field, and `verb` and `details` stay empty.
+    """
     faults_by_id = {fault.id: fault for fault in faults}
     resolved_by_id: dict[str, dict[str, Any]] = {}
     for step in steps:

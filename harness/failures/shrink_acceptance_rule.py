@@ -8,20 +8,20 @@ from splitbrain.harness.failures.scenario_metrics import FailureRate
 
 
 class AcceptanceRule:
-    """Decides step by step whether a reduced scenario still fails often enough when its random timing varies.
+    """Decides whether a reduced scenario still fails often enough when its random timing varies.
 
-    Each variation is selected by a timing seed, called a salt. The caller simulates the salts that `next_salts`
-    returns, and passes the results to `record_results`, until no salts are left.
+    The scenario is simulated with several random seeds, called salts. The caller asks `next_salts` which seeds to
+    simulate, and passes the results to `record_results`. It repeats this until `next_salts` returns nothing.
 
-    The scenario is accepted if it reaches every required rate. For example, the rates "7 of 12" and "20 of 36" require
-    7 failures among the first 12 salts, and 20 among the first 36.
-
-    `salt_order` may reorder the salts within the first 12, and within the remaining ones. The order does not change the
-    decision, but fewer simulations are needed if the salts that probably fail come first.
+    The scenario must reach every rate in `required_rates`. For example, "7 of 12" requires 7 failures with the first 12
+    seeds.
     """
 
     def __init__(self, required_rates: Sequence[FailureRate], salt_order: Sequence[int] = ()) -> None:
         self._required_rates = required_rates
+        # `salt_order` lists the seeds in the order in which to try them. Trying likely failures first saves
+        # simulations. For a rate such as "7 of 12", the first 12 seeds may be reordered only among themselves, so that
+        # the order cannot change the decision.
         self._salt_order = salt_order or range(1, max((rate.tried for rate in required_rates), default=0) + 1)
         self._failure_count = 0
         self.run_count = 0
@@ -43,7 +43,7 @@ class AcceptanceRule:
         return ()
 
     def record_results(self, results: Sequence[bool]) -> None:
-        """Records whether the scenario reproduced the failure, for each timing seed that `next_salts` has returned."""
+        """Records the results of the latest simulations: True for each one that reproduced the failure."""
         for has_failed in results:
             if has_failed and self.first_failing_salt is None:
                 self.first_failing_salt = self._salt_order[self.run_count]
@@ -52,9 +52,9 @@ class AcceptanceRule:
 
     @property
     def is_accepted(self) -> bool:
-        """Returns whether the scenario has failed often enough. Call this only after `next_salts` returns nothing.
+        """Returns whether the scenario has failed often enough. Call this only after all simulations are done.
 
-        Only the largest requirement is checked. For example, with "7 of 12" and "20 of 36", simulation stops as soon as
-        7 of 12 is out of reach. So a scenario with 20 failures has met both.
+        Suppose that 7 of the first 12 runs must fail, and 20 of the first 36. Checking for 20 failures is then enough,
+        because simulating stops early if fewer than 7 of the first 12 can fail.
         """
         return self._failure_count >= max((rate.failed for rate in self._required_rates), default=0)

@@ -1,7 +1,7 @@
 """Crashes a node at a chosen file system call, and then possibly again while the node recovers.
 
-The node is stopped at the call by a trap, which works like a breakpoint. Preparing the first crash takes seconds, but
-another crash during the recovery costs only one more start.
+The node is stopped at the call by a "trap", which works like a breakpoint. Repeated crashes are cheap: preparing the
+first crash takes seconds, but each further crash needs only one more restart.
 """
 
 from __future__ import annotations
@@ -37,50 +37,58 @@ CRASH_METHODS = {
 
 TRAP_MECHANISM = "a trap on the node's file system calls"
 
-# A node stays blocked in its disk call this long before it is killed, so a buggy one can acknowledge unsynced updates.
+# A node is blocked in its file system call for this long before it is killed. That gives a buggy store time to
+# acknowledge updates that are not on disk yet.
 DISK_FREEZE_SECONDS = 0.3
 # A node that is to be killed after a system call gets at most this long to finish the call.
 SYSCALL_TIMEOUT_SECONDS = 2.0
 STALL_DURATION_SECONDS = 2.0
-# After an injected I/O error, the node gets this long before it is killed, so a store that ignores the error shows it.
+# After an injected I/O error, the node may run for this long before it is killed. That gives a buggy store time to
+# ignore the error and carry on.
 ERROR_REACTION_SECONDS = 0.5
-# If the node makes none of the chosen file system calls, the fault waits this long to crash it at any other call.
+# The node may never make the system call at which it should crash. It is then crashed at its next file system call, if
+# one comes within this time.
 ANY_POINT_TIMEOUT_SECONDS = 1.0
-# Maintenance may continue in the background after it was requested, so its system calls are watched this much longer.
+# A compaction or similar action may continue in the background after its request has returned. So the fault keeps
+# waiting this long for the system call at which to crash the node.
 BACKGROUND_MAINTENANCE_SECONDS = 0.5
 
-# A restarted node is assumed to have caught up once its file system calls only repeat, as appends to the log do.
-# The harness polls the node's calls, and requires this many polls that show repeated calls but no new one.
-# Counting repeated calls instead of polls would end the wait too soon, since a starting node makes bursts of them.
+# A node that has caught up just repeats the same file system calls, such as log appends. So the harness polls a
+# restarted node's calls, and considers it caught up after this many polls that show only repeated calls.
+#
+# Counting calls instead of polls would end the wait too soon, because a starting node repeats calls in bursts.
 STEADY_STATE_POLL_COUNT = 15
-# A lagging node counts as caught up only after at least this long, since its leader may be slow to send a snapshot.
+# The harness waits at least this long for a lagging node to catch up. The node may look finished before that, while it
+# is really waiting for the leader's snapshot.
 MIN_STEADY_SECONDS_BY_PHASE = {NodePhase.CATCH_UP: 1.0}
-# If a restarted node makes no file system call that it has not made before for this long, it counts as caught up.
+# Catching up involves new kinds of file system calls, such as saving a snapshot. If a restarted node makes no new kind
+# of call for this long, it is assumed to have caught up.
 QUIET_PERIOD_SECONDS = 2.0
-# A starting node gets this long for its first file system call. Some stores listen long before they touch a file.
+# This is the timeout for a starting node's first file system call. It is generous, because some stores open their port
+# long before they touch a file.
 FIRST_POINT_TIMEOUT_SECONDS = 5.0
 
 
 def build_syscall_trap_for_crash(choice: CrashChoice, kind: str, startup: frozenset[str] = frozenset()) -> TrapSpec:
     """Returns a breakpoint (trap) that stops a node at the file system calls chosen for its crash.
 
-    `startup` lists the calls of a normal start. They cannot stop the node until it accepts connections, so a crash that
-    is meant for later work does not happen during the start.
+    The breakpoint ignores the calls in `startup` until the node accepts connections. This keeps a crash that is meant
+    for later from happening while the node is still starting.
     """
     modes = {point: CRASH_METHODS[kind][method] for point, method in choice.methods.items()}
     return TrapSpec(None, choice.avoid, modes=modes, startup=startup)
 
 
 def _observe_without_crashing(phase: NodePhase) -> CrashChoice:
-    """Returns a crash plan that names no call to crash at, for use when the node's calls should only be recorded."""
+    """Returns a crash plan that never crashes the node, so that its file system calls are only recorded."""
     return CrashChoice(phase, {})
 
 
 class CrashSeries:
-    """Crashes one node at a file system call, and possibly again during its recovery. Records each attempt.
+    """Crashes one node (the victim) at a file system call, and possibly again during its recovery.
 
-    `CrashScript` has already selected the node, which is called the victim. Normally this class chooses the call. In a
-    replay, the fault's parameters name the call instead, and the fault is then called pinned.
+    Every attempt is recorded. Normally the system calls are chosen during the run. In a replay they are fixed in
+    advance ("pinned") by the fault's parameters.
     """
 
     def __init__(self, lifecycle: FaultLifecycle, ctx: FaultContext, script: CrashScript) -> None:
@@ -91,7 +99,8 @@ class CrashSeries:
         self._is_pinned = "point" in self._parameters
         self._methods = list(CRASH_METHODS[self._kind])
         self._last_maintenance_action: str | None = None
-        # These calls are typical of a restart. They are skipped until the node listens, so the crash hits later work.
+        # These are the file system calls of a normal start. They are ignored until the node accepts connections, so
+        # that a crash planned for later does not happen during the start.
         self._startup_points: frozenset[str] = frozenset()
 
     def run_first_crash(self, choice: CrashChoice) -> bool:
@@ -112,7 +121,8 @@ class CrashSeries:
         missed_points = choice.wanted if point is None else ()
         is_late = point is None and self._script.is_worth_continuing()
         if is_late:
-            # The node made none of the chosen calls. So as not to waste the long setup, it is crashed at a later call.
+            # The node never made the system call at which it should crash. Giving up would waste seconds of
+            # preparation, so try to crash the node at a later call.
             if not self._is_pinned:
                 choice = choose_crash_at_next_syscall(phase, self._methods)
             point = self._await_late_crash_point(choice)
@@ -140,7 +150,8 @@ class CrashSeries:
             choice = self._choose_next_recovery_crash(phase)
             point, passed_points = self._run_phase_under_trap(choice, swap_majority=phase is NodePhase.QUORUM)
             method = choice.method_at(point) if point else None
-            # Expected calls count as missed only in a plain restart, since a catch-up may already be complete.
+            # After a plain restart, record the expected system calls that never came. Do not record them for a node
+            # that had to catch up, because it may have been up to date already.
             missed_points = choice.wanted if point is None and phase is NodePhase.RESTART else ()
             attempt = CrashAttempt(
                 phase, method or self._methods[0], point, passed_points, missed_points, follow_up=True
@@ -161,9 +172,9 @@ class CrashSeries:
         self._ctx.crash_coverage.add_attempt(attempt)
 
     def _await_late_crash_point(self, choice: CrashChoice) -> str | None:
-        """Gives the node more time to make one of the chosen system calls, after its restart or maintenance is over.
+        """Waits a little longer for a system call at which to crash the node, when none has come at the planned time.
 
-        Returns the call at which the node was stopped, or None if no such call came in time.
+        Returns the call at which the node was stopped, or None after a timeout.
         """
         self._disks.arm_trap(self._victim.name, build_syscall_trap_for_crash(choice, self._kind))
         timeout_seconds = MANY_UPDATES_TIMEOUT_SECONDS if self._is_pinned else ANY_POINT_TIMEOUT_SECONDS
@@ -173,7 +184,8 @@ class CrashSeries:
     def _choose_next_recovery_crash(self, phase: NodePhase) -> CrashChoice:
         """Chooses at which file system calls the node is crashed again while it recovers from the previous crash."""
         crash_count = len(self.crashes)
-        # A node that is needed for a majority crashes only once, or the old leader could repair its damage unseen.
+        # A node that the cluster needs for a majority (`QUORUM`) is crashed only once. During further crashes, the
+        # previous leader could repair the node's data before any client has seen the damage.
         if phase is NodePhase.QUORUM or self._kind == "error" or not self._script.is_worth_continuing():
             return _observe_without_crashing(phase)
         if self._is_pinned:
@@ -188,9 +200,12 @@ class CrashSeries:
     def _run_phase_under_trap(
         self, choice: CrashChoice, *, swap_majority: bool = False
     ) -> tuple[str | None, tuple[str, ...]]:
-        """Lets the node restart, serve or run maintenance, and stops it at the first of the chosen file system calls.
+        """Runs the node until it makes one of the file system calls that were chosen for its crash.
 
-        Returns the call at which the node was stopped, or None, and all distinct calls that the node has made.
+        Meanwhile the node restarts, serves clients or runs maintenance. Returns two values:
+
+        - The call at which the node is now stopped, or None if it made none of the chosen calls.
+        - All distinct file system calls that the node has made meanwhile.
         """
         node, script = self._victim.name, self._script
         self._startup_points = self._list_startup_points(choice.phase)
@@ -208,10 +223,10 @@ class CrashSeries:
         return self._disks.close_trap(node), self._disks.trap_state(node).seen
 
     def _list_startup_points(self, phase: NodePhase) -> frozenset[str]:
-        """Returns the file system calls of a normal startup, which must not trigger a crash meant for the catch-up.
+        """Returns the file system calls to ignore during startup, if the node should crash later while catching up.
 
-        For example, a node may rewrite its log when it starts, and again when it installs a snapshot. A crash during
-        the catch-up is meant for the second rewrite, but would otherwise always happen at the first.
+        For example, a node may rewrite its log when it starts, and again when it installs a snapshot. The crash is
+        meant for the second rewrite, so the first must be ignored.
         """
         if phase is not NodePhase.CATCH_UP:
             return frozenset()
@@ -221,7 +236,11 @@ class CrashSeries:
         return self._ctx.crash_coverage.typical_points(NodePhase.RESTART)
 
     def _await_victim_caught_up(self, phase: NodePhase) -> None:
-        """Waits until the node's system calls suggest that it has caught up, or until it is stopped or exits."""
+        """Waits until the restarted node seems to have caught up with the cluster.
+
+        The sign for that is that the node makes no new kinds of file system calls. The wait also ends if the node
+        exits, or reaches the call at which it is to crash.
+        """
         previous_state = TrapState(None, ())
         polls_with_repeats = 0
         last_new_point_seconds = self._lifecycle.now_seconds()
@@ -251,7 +270,8 @@ class CrashSeries:
         admin = self._ctx.admin
         for action in admin.maintenance_actions:
             self._last_maintenance_action = action
-            # The action runs in its own thread, because it does not return while the node is blocked in a system call.
+            # Request the maintenance action from another thread. The request hangs if the node gets stopped at a system
+            # call.
             run_action = partial(admin.run_maintenance_action, self._victim.name, action)
             self._script.run_in_thread_until(run_action, self._has_trap_fired)
             if self._has_trap_fired():
@@ -262,9 +282,9 @@ class CrashSeries:
         return self._disks.trap_state(self._victim.name).fired_at is not None
 
     def _withdraw_error_excuse(self) -> None:
-        """Holds the node responsible for its exits and logged errors again, since the planned I/O error never happened.
+        """Stops tolerating exits and logged errors from the node, because the planned I/O error never happened.
 
-        Both were tolerated in advance, because a correct node may react to an I/O error in these ways.
+        A correct node may exit or log an error when a disk call fails, so the fault had allowed both in advance.
         """
         if self._kind != "error":
             return
@@ -311,6 +331,6 @@ class CrashSeries:
         victim = self._victim
         lost = victim.call_while_down(partial(self._disks.cut_power, victim.name, self._parameters.get("survives", 0)))
         if self._kind == "power":
-            # Each power cut has to be prepared separately, and the node may lose power again while it recovers.
+            # The node may lose power again while it recovers, and each power cut must be prepared separately.
             self._disks.prepare_power_cut(victim.name)
         return lost

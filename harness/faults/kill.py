@@ -1,11 +1,13 @@
 """Kills nodes with SIGKILL, and later restarts them on the same disk.
 
-The variants target `one` node, the `leader`, the `followers` (which leaves the leader without a majority), a
-`minority`, a `majority`, or `all` nodes. Several nodes die one after the other within a few tens of milliseconds, with
-the leader last, as they would when a rack loses power. Data that was written but not synced survives a kill.
+The target is `one` node, the `leader`, a `minority`, a `majority`, `all` nodes, or the `followers`. Killing the
+followers leaves the leader without a majority.
 
-In the simulator, a process can also die in the middle of a Raft step. The parameter `effects` says at which of the
-step's effects it dies.
+Several nodes die at most 40 ms apart, as when a rack loses power. The leader dies last. Data that was written but not
+synced survives a kill.
+
+The simulator can also kill a node at an exact point, such as between writing an entry and sending a message. Such
+actions are called effects. With `effects=3`, the node dies at its third action from now.
 """
 
 from __future__ import annotations
@@ -58,10 +60,10 @@ def kill_and_restart_nodes(
     mechanism: str = "SIGKILL",
     while_down: Callable[[Collection[str]], Evidence] = lambda _nodes: {},
 ) -> None:
-    """Kills the target nodes, and restarts them when the fault is healed.
+    """Kills the target nodes, and restarts them when the fault ends.
 
-    `while_down` is called with the nodes that have exited, and returns additional evidence. Exit statuses and closed
-    ports show that the kill took effect. New processes that accept connections show the recovery.
+    The kill is confirmed by exit statuses and closed ports, and the recovery by new processes that accept connections.
+    `while_down` is called with the nodes that have exited. Its result is added to the fault's report.
     """
     nodes = [ctx.nodes[name] for name in targets.nodes]
     killed_pids: dict[str, int] = {}
@@ -79,7 +81,8 @@ def kill_and_restart_nodes(
             [name for name, status in statuses.items() if status is not None and name not in survivors]
         )
         were_down = sorted(node.name for node in nodes if node.name not in killed_pids)
-        # A node whose exit status is not SIGKILL has crashed by itself, unless another fault explains the exit.
+        # Find the nodes that crashed by themselves before the kill: their exit status is not SIGKILL. Leave out nodes
+        # that another fault, such as a disk error, may have caused to exit.
         crashed = {name for name, status in statuses.items() if status not in {SIGKILL_EXIT_STATUS, None}} - excused
         if not were_down and not survivors and not crashed and None not in statuses.values():
             descriptions = {name: _describe_exit_status(status) for name, status in statuses.items()}
@@ -99,19 +102,20 @@ def kill_and_restart_nodes(
 def _kill_once_running(
     lifecycle: FaultLifecycle, nodes: Sequence[ClusterNode], killed_pids: dict[str, int]
 ) -> set[str]:
-    """Kills the nodes, and records their process ids in `killed_pids`. Waits for any node that is down to run again.
+    """Kills the nodes, and records their process ids in `killed_pids`.
 
-    Without that wait, the exit status left by an earlier kill would be mistaken for proof that this kill worked.
+    If a node is down, this waits until it runs again. Otherwise the exit status of an earlier kill could be mistaken
+    for proof that this kill worked. Raises `TargetsDownError` if no node could be killed.
 
-    Returns the nodes on which another fault, such as a disk error, was active. Those may have exited by themselves
-    without being buggy. They are noted at the time of the kill, because the other fault may end at any moment.
-
-    Raises `TargetsDownError` if no node could be killed.
+    Returns the nodes that also had a fault such as a disk error. They may have exited by themselves, and the caller
+    must not count that as a bug.
     """
     excused: set[str] = set()
 
     def kill_running_nodes() -> bool:
         for node in nodes:
+            # `may_exit` is True while a fault such as a disk error is active on the node. That fault can end at any
+            # moment, so check both before and after the kill.
             was_allowed_to_exit = node.may_exit
             if node.name in killed_pids or not (pid := node.kill_if_running()):
                 continue
@@ -138,7 +142,8 @@ def _describe_exit_status(status: int | None) -> str:
 def await_new_processes(lifecycle: FaultLifecycle, killed: Sequence[ClusterNode], old_pids: dict[str, int]) -> None:
     """Reports the end of the fault, and waits until each killed node has restarted and accepted a connection."""
     new_pids = {node.name: node.pid for node in killed}
-    # A node that has served once counts as recovered, because the next fault may kill it again at any time.
+    # A node counts as recovered once it has served after its restart, so remember those nodes. Waiting until all are up
+    # at once might never end, because the next fault can kill one again.
     serving_pids: dict[str, int] = {}
 
     def probe_all_restarted() -> Evidence | None:
@@ -157,8 +162,8 @@ def await_new_processes(lifecycle: FaultLifecycle, killed: Sequence[ClusterNode]
 
 def kill_nodes_and_report_step(lifecycle: FaultLifecycle, nodes: Sequence[ClusterNode]) -> list[ClusterNode]:
     """Kills nodes for a multi-step fault, and logs the kill. Returns the nodes that the caller must restart."""
-    # A node that has exited unexpectedly is restarted by the cluster's supervisor, and not by the script.
-    # A node that has exited because of an injected fault, such as a disk error, must be restarted by the caller.
+    # The caller must also restart nodes that exited because of a fault such as a disk error. It must not restart nodes
+    # that exited unexpectedly, because the cluster does that automatically.
     killed = [node for node in nodes if node.kill_if_running() or node.may_exit]
     for node in killed:
         node.mark_down()
@@ -167,7 +172,7 @@ def kill_nodes_and_report_step(lifecycle: FaultLifecycle, nodes: Sequence[Cluste
 
 
 def await_exit_of_killed_nodes(ctx: FaultContext, killed_nodes: Sequence[ClusterNode]) -> None:
-    """Waits until the nodes have exited, and reports those that crashed just before the signal."""
+    """Waits until the killed nodes have exited, and reports any that had crashed before SIGKILL reached them."""
     for node in killed_nodes:
         if node.await_exit() not in {SIGKILL_EXIT_STATUS, None} and not node.may_exit:
             ctx.on_unexpected_exit(node)
@@ -201,7 +206,8 @@ def _kill_now_or_mid_step(ctx: SimulatedFaultContext, active_fault: SimulatedFau
     host = ctx.hosts[node]
     effects = active_fault.fault.parameters.get("effects", 0)
     if host.up and effects:
-        # A node has only one countdown to a crash. If another fault has set it already, the earlier crash wins.
+        # Start a countdown that kills the node after it has done a few more things, such as sending messages. If
+        # another fault has already started a countdown, keep the shorter one.
         if host.effects_until_crash < 0 or effects <= host.effects_until_crash:
             host.effects_until_crash = effects - 1
             ctx.pending_crashes[node] = active_fault
@@ -212,7 +218,10 @@ def _kill_now_or_mid_step(ctx: SimulatedFaultContext, active_fault: SimulatedFau
 
 
 def kill_node_within_raft_step(ctx: SimulatedFaultContext, node: str) -> None:
-    """Kills a simulated node in the middle of a Raft step, when the countdown to its planned crash has run out."""
+    """Kills a simulated node in the middle of its work, for example just as it sends a message.
+
+    This is called when the countdown that a `kill` fault has started runs out.
+    """
     _kill_and_record_node(ctx, ctx.pending_crashes.pop(node), node)
 
 
@@ -224,7 +233,7 @@ def _kill_and_record_node(ctx: SimulatedFaultContext, active_fault: SimulatedFau
 def heal_simulated_kill(ctx: SimulatedFaultContext, active_fault: SimulatedFault) -> Evidence:
     """Ends a simulated kill by restarting the target nodes, except those that another fault keeps down.
 
-    A kill that was set for one of a node's next actions, and has not happened yet, is cancelled.
+    If the fault had scheduled a delayed kill that has not happened yet, that kill is cancelled.
     """
     for node in active_fault.nodes:
         down_reasons = ctx.down_reasons[node]

@@ -1,12 +1,12 @@
-"""Resolves the symbolic targets of a fault, such as `leader`, to nodes and links. This module is pure.
+"""Resolves the symbolic targets of a fault, such as `leader`, to nodes and links. This module has no side effects.
 
-A target is a node id, or one of `leader`, `followers`, `one`, `minority`, `majority` and `all`. Two more targets refer
-to the course of the run:
+A target is a node id, or one of `leader`, `followers`, `one`, `minority`, `majority` and `all`. Two more targets depend
+on what happens in the run:
 
-- `actor` is the node whose event triggered the fault. For a client operation, that is the node that received the first
-  request, or the node that responded.
-- `$<fault id>` stands for the nodes that an earlier fault affected. For a partition, these are the nodes with the most
-  blocked links.
+- `actor` is the node whose event started the fault. If the event is a client's request, it is the first node that the
+  client contacted. If the event is a response, it is the node that responded.
+- `$<fault id>` stands for the nodes that an earlier fault affected. For a partition, these are the nodes with the
+  highest number of blocked links.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ ROLE_PARAMETER = "role"
 
 
 def find_role_of_fault(fault: Fault, topology: Topology) -> RoleLayout:
-    """Returns the role within which a fault's symbolic targets are resolved.
+    """Returns the role (group of nodes) that a fault applies to. A target such as `leader` means that role's leader.
 
-    A hand-written fault may not name a role. It then gets the role of the first node that it names, or else the first
-    role with a leader.
+    If the fault does not name a role, this returns the role of the first node that the fault names. If it names no node
+    either, this returns the first role that has a leader.
     """
     if name := fault.parameters.get(ROLE_PARAMETER):
         return topology.role_named(name)
@@ -78,11 +78,11 @@ def select_links_of_target_nodes(fault: Fault, leader: str, order: Sequence[str]
 def resolve_event_dependent_targets(
     fault: Fault, actor: str, nodes_by_fault: Mapping[str, Sequence[str]]
 ) -> Fault | None:
-    """Replaces the targets that are known only at run time, `actor` and `$<fault id>`, with node ids.
+    """Returns a copy of the fault with the targets `actor` and `$<fault id>` replaced by node names.
 
-    `actor` is the node whose event triggered the fault. If it is "", the first node of the fault's shuffled node list
-    is used. A target such as `$f3` refers to what the fault `f3` has affected. Returns None if that fault has not
-    affected any node yet.
+    - `actor` is the node whose event started the fault. Without such an event, it is the first node of the fault's
+      shuffled node list.
+    - `$f3` means the nodes that the fault `f3` has affected. If there are none yet, the result is None.
     """
     targets: list[str] = []
     for target in fault.targets:
@@ -104,8 +104,8 @@ def resolve_event_dependent_targets(
 def affected_nodes(resolved_targets: Mapping[str, Any]) -> tuple[str, ...]:
     """Returns the nodes that a fault affected.
 
-    A network fault may name only links. The result is then the nodes at which most of those links start or end. If all
-    links of n1 are blocked, for example, it is n1 alone.
+    For a network fault that names only links, these are the nodes with the highest number of affected links. For
+    example, if all links of n1 are blocked, the result is n1 alone.
     """
     if nodes := resolved_targets.get("nodes"):
         return tuple(nodes)

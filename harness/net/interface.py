@@ -61,7 +61,7 @@ class Network(Protocol):
         ...
 
     def add_impairment(self, pairs: Collection[AddressPair], impairment: Impairment) -> None:
-        """Adds a packet fault, such as delay or loss, to these address pairs. Faults that they have already remain."""
+        """Adds a packet fault, such as delay or loss, to these address pairs, on top of any existing faults."""
         ...
 
     def remove_impairment(self, pairs: Collection[AddressPair], impairment: Impairment) -> None:
@@ -83,7 +83,10 @@ class Network(Protocol):
 
 @runtime_checkable
 class LossyNetwork(Network, Protocol):
-    """Extends `Network` with the loss of responses, so that operations take effect without their clients knowing."""
+    """Extends `Network` with more faults, such as dropping responses and resetting connections.
+
+    If a response is dropped, the operation takes effect without its client knowing.
+    """
 
     def drop_responses(self, pairs: Collection[AddressPair], allowed_packets: int) -> None:
         """Starts to drop the TCP data between these address pairs, so that clients get no responses.
@@ -101,15 +104,18 @@ class LossyNetwork(Network, Protocol):
         ...
 
     def reset_connections(self, pairs: Collection[AddressPair]) -> int:
-        """Resets all TCP connections of these pairs as if the source process had been killed. Returns their number."""
+        """Resets all TCP connections between the given addresses, as if the source process had been killed.
+
+        Returns the number of connections that were reset.
+        """
         ...
 
     def send_probe_burst(
         self, pairs: Collection[AddressPair], count: int, timeout_seconds: float
     ) -> dict[AddressPair, list[ProbeArrival]]:
-        """Sends `count` probes over each pair whose addresses both exist, and returns them in order of arrival.
+        """Sends `count` test packets over each link, and returns the packets that arrived, in order of arrival.
 
-        The timeout starts when the last probe has been sent.
+        A link is skipped if one of its addresses does not exist. The timeout starts after the last packet is sent.
         """
         ...
 

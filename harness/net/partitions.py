@@ -38,10 +38,11 @@ class PartitionTracker:
         self.probeable_pairs: frozenset[AddressPair] = frozenset()
 
     def find_probeable_pairs(self) -> None:
-        """Probes which address pairs can reach each other, once all nodes run and before any partition is installed.
+        """Records which address pairs can reach each other. Call this after the nodes start and before any partition.
 
-        Later, a failed probe serves as proof that a partition works. That proves nothing for a pair that was never
-        reachable, and such pairs exist: a firewall on this machine may stop nodes from contacting clients.
+        Partitions are later confirmed by checking that test packets do not arrive. That check is meaningful only on
+        links that worked before. Some links never work, for example if a local firewall stops nodes from contacting
+        clients.
         """
         all_pairs = set(self.edges_to_address_pairs(permutations(self.node_addresses, 2)))
         reachable_pairs: set[AddressPair] = set()
@@ -78,9 +79,10 @@ class PartitionTracker:
             self._fault_counts.update(pairs)
 
     def heal_partition(self, pairs: Sequence[AddressPair]) -> None:
-        """Ends one fault's partition, and unblocks the pairs that no other fault blocks. Raises `HostError`.
+        """Ends one fault's partition. A link stays blocked if another fault blocks it too.
 
-        Pairs that are not blocked, because `install_partition` failed, are ignored.
+        It is safe to call this after `install_partition` has failed, because links that are not blocked are ignored.
+        Raises `HostError` if the links cannot be unblocked.
         """
         with self._lock:
             blocked_pairs = [pair for pair in pairs if self._fault_counts[pair]]
@@ -93,9 +95,10 @@ class PartitionTracker:
             return [pair for pair in pairs if not self._fault_counts[pair]]
 
     def check_partition_support(self) -> str | None:
-        """Briefly partitions two nodes. Returns None if that works, and otherwise an error message.
+        """Tests partitions by briefly blocking one link. Returns None if that works.
 
-        Raises `HostError`. No partition remains after such an error, unless healing is what failed.
+        Returns an error message if packets pass during the partition, or do not pass afterwards. Raises `HostError` if
+        a network call fails. The test partition is removed even then, unless its removal is the call that failed.
         """
         source, target, *_ = self.node_addresses.values()
         pair = (source, target)

@@ -22,7 +22,8 @@ from splitbrain.harness.util.units import SECOND
 
 # Each node's folder has this file of log sizes. Its lines are [log path, cluster time in ns, size in bytes].
 LOG_TIMES_FILE = "log-times.jsonl"
-# The harness emits this event when it starts recording log sizes. The event's field `clock` holds the start time.
+# Log lines get their timestamps from watching the log files grow. The harness emits an event with this name when it
+# starts watching. The event's field `clock` holds the start time.
 LOG_TIMES_START_EVENT = "notes-begin"
 
 LOG_FILE_NAME = re.compile(r"\blogs?\b|\.(log|out|err)$", re.IGNORECASE)
@@ -39,7 +40,8 @@ PERIODIC_SEARCH_INTERVAL_NS = 2 * SECOND
 # Searching for new log files is slow if a store creates a file for each write. To limit the cost, the pause after a
 # search is this many times the search's duration.
 SEARCH_PAUSE_FACTOR = 500
-# The wait between searches for log files is capped, because a busy machine makes a search seem slow.
+# The longer a search for new log files takes, the longer the pause before the next search. The pause is capped, because
+# on a busy machine one slow search could otherwise delay the next for too long.
 MAX_SEARCH_PAUSE_NS = 2 * SECOND
 
 
@@ -110,14 +112,17 @@ def _find_logs_in_data_folder(data_folder: Path) -> Iterator[Path]:
 
 
 def _read_size_samples(node_folder: Path) -> dict[str, list[LogSizeSample]]:
-    """Returns the recorded samples of each of a node's logs. Damaged lines of the record are skipped."""
+    """Reads how each log file of a node grew during the run, as a list of (time, size) pairs per file.
+
+    Corrupt lines in `LOG_TIMES_FILE` are skipped.
+    """
     samples_by_log: dict[str, list[LogSizeSample]] = {}
     with suppress(OSError):
         for line in (node_folder / LOG_TIMES_FILE).read_bytes().splitlines():
             with suppress(*JSON_DECODE_ERRORS):
                 log, time_ns, size_bytes = msgspec.json.decode(line, type=tuple[str, int, int])
                 samples = samples_by_log.setdefault(log, [])
-                # A log that shrinks was rotated or truncated, so the earlier samples describe content that is gone.
+                # A log that shrinks was rotated or truncated. Forget its earlier sizes, because that content is gone.
                 if samples and size_bytes < samples[-1].size_bytes:
                     samples.clear()
                 samples.append(LogSizeSample(time_ns, size_bytes))
@@ -139,14 +144,15 @@ class LogTimeIndex:
         self._samples_by_log = _read_size_samples(node_folder)
 
     def time_of_byte(self, log: str, offset: int) -> int | None:
-        """Returns when the byte at `offset` was first seen, by the cluster's clock, or None if it never was."""
+        """Returns when the harness first saw the byte at `offset` in the log, by the cluster's clock, or None."""
         return _first_time_at_size(self._samples_by_log.get(log, []), offset + 1)
 
 
 def read_timestamped_lines(node_folder: Path, since_ns: int, until_ns: int) -> Iterator[tuple[int, str, str]]:
-    """Yields the time, the log's name and the text of each line that a node logged in a period of the cluster's clock.
+    """Yields (time, log name, text) for each line that a node logged between `since_ns` and `until_ns`.
 
-    Lines that were written after the recording ended have no time, and are skipped.
+    Times are on the cluster's clock, and come from watching the log files grow. Lines that were written after the
+    harness stopped watching have no time, and are skipped.
     """
     for log, samples in _read_size_samples(node_folder).items():
         for end_offset, text in _read_lines_with_offsets(node_folder / log):
@@ -168,7 +174,8 @@ def _read_lines_with_offsets(log_path: Path) -> Iterator[tuple[int, str]]:
     if b"\0" in content[:BINARY_CHECK_BYTES]:
         return
     end_offset = 0
-    # The split parts alternate between text and the number of bytes that were left out after that text.
+    # A marker in the log says how many bytes were cut out at that place. Splitting at the markers gives a list of the
+    # form [text, byte count, text, ...].
     for index, part in enumerate(TRUNCATION_MARKER.split(content)):
         if index % 2:
             end_offset += int(part)

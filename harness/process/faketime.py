@@ -1,13 +1,15 @@
 """Skews the clocks of a running process, whatever its language: a clock can run at another rate, jump or stand still.
 
 Programs read the time without a system call, through functions that the kernel maps into their memory; see vdso(7).
-This module patches those functions through /proc/PID/mem, so that they jump to the code of `clock.c`. That code reads
-the kernel's clock and applies a skew. No privileges are needed beyond the permission to trace the process.
+This module patches those functions through /proc/PID/mem, and redirects them to the code of `clock.c`. That code reads
+the kernel's clock and applies a skew. Patching needs only the permission to trace the process.
 
-The kernel's timers keep running at the true rate. A timer with an absolute deadline therefore fires late by as much as
-the clock is ahead, so the monotonic clock must never be far from the true time. A restarted program has true clocks.
+Limits:
 
-CLOCK_BOOTTIME and CLOCK_MONOTONIC_RAW are never skewed. The built-in store timestamps its events with CLOCK_BOOTTIME.
+- The monotonic clock must stay close to the true time, because the kernel's timers are not skewed. If the clock is one
+  second ahead, a timer with an absolute deadline fires one second late.
+- A restarted program has the true time again.
+- CLOCK_BOOTTIME and CLOCK_MONOTONIC_RAW are never skewed. The built-in store uses CLOCK_BOOTTIME for its events.
 """
 
 from __future__ import annotations
@@ -78,10 +80,10 @@ class ClockBusyError(HostError):
 
 
 def pause_before_retry(failed_attempts: int) -> None:
-    """Lets a resumed process run after a `ClockBusyError`, a little longer each time.
+    """Sleeps before the next attempt to change a process's clock. Each failed attempt makes the sleep longer.
 
-    On a busy machine, a thread may wait long for a processor. If its process is stopped again before that, the thread
-    is still at the same instruction inside the clock function.
+    An attempt fails if a thread is in the middle of reading the clock. The sleep lets that thread finish. On a busy
+    machine the thread may wait long for a CPU, so a short sleep may not be enough.
     """
     time.sleep(failed_attempts * RETRY_PAUSE_STEP_SECONDS)
 
@@ -105,14 +107,17 @@ NO_SKEW = ClockSkew(0, 0, TRUE_RATE)
 
 
 class PendingReading(NamedTuple):
-    """Holds the arguments of a clock_gettime(2) whose result a stopped thread has not used yet."""
+    """A clock_gettime(2) call that a thread was making when its process was stopped.
+
+    The thread has not used the result yet, so the result can still be overwritten at `timespec_address`.
+    """
 
     clock_id: int
     timespec_address: int
 
 
 class ProcessClocks:
-    """Controls the clocks of one process. The process must be stopped for as long as this object is used."""
+    """Controls the clocks of one process. The process must stay paused (SIGSTOP) while this object is in use."""
 
     def __init__(self, pid: int) -> None:
         """Patches the vDSO of the process, unless it is patched already. Raises `HostError`."""
@@ -137,7 +142,10 @@ class ProcessClocks:
             raise HostError(f"the clocks of process {pid} cannot be replaced: {error.strerror or error}") from error
 
     def _await_stopped_threads(self) -> dict[Path, int]:
-        """Waits until SIGSTOP has reached all threads, and returns the program counter for each one's /proc folder."""
+        """Waits until SIGSTOP has paused all threads of the process, and returns their program counters.
+
+        The keys of the result are the threads' folders, /proc/PID/task/TID.
+        """
         for _ in range(MAX_STOP_POLLS):
             program_counters = {task: _read_program_counter(task) for task in Path(f"/proc/{self._pid}/task").iterdir()}
             if THREAD_RUNNING not in program_counters.values():
@@ -166,11 +174,11 @@ class ProcessClocks:
             self._write_memory(vdso_start + symbol_offsets[symbol], JMP_REL32_OPCODE + struct.pack("<i", distance))
 
     def _set_aside_readers_in_syscall(self) -> None:
-        """Finds the threads that have stopped in the injected code's system call. They do not prevent a change.
+        """Finds the threads that were stopped in a clock_gettime(2) call, so that they do not block a clock change.
 
-        In a process whose threads spin on the clock, some thread is nearly always there. Such a thread has fetched the
-        true time and not yet applied the skew. A new skew could turn that old reading into a time before one that the
-        process has seen, so `_write_skew` replaces the reading with a fresh one.
+        Normally, the clock is not changed while a thread is reading it. But if a process polls the clock in a loop,
+        some thread is nearly always in this system call. So the change is allowed, and `_write_skew` corrects the
+        call's result.
         """
         for task, address in list(self._program_counter_by_reader.items()):
             if address != self._code_address + AFTER_SYSCALL_OFFSET:
@@ -180,17 +188,23 @@ class ProcessClocks:
                 continue
             del self._program_counter_by_reader[task]
             reading = PendingReading(int(fields[1], 16), int(fields[2], 16))
+            # The system call has returned a time to which no skew has been applied yet. That time is now out of date,
+            # and with a new skew it could make the clock seem to go backwards. So remember the call, and let
+            # `_write_skew` replace its result with the current time.
             if reading.clock_id in SKEWED_CLOCKS:
                 self._pending_readings.append(reading)
 
     def _require_no_clock_readers(self, allowed_address: int | None = None) -> None:
-        """Raises `ClockBusyError` if a thread is reading a clock right now, so that changing the skew is unsafe."""
+        """Raises `ClockBusyError` if a thread is in the middle of reading a clock.
+
+        Changing the skew at such a moment could give that thread a wrong time.
+        """
         if set(self._program_counter_by_reader.values()) - {allowed_address}:
             raise ClockBusyError(f"process {self._pid} is reading a clock")
 
     def _read_memory(self, address: int, size_bytes: int) -> bytes:
         content = os.pread(self._memory_fd, size_bytes, address)
-        # A process can be killed while it is stopped, and its memory then reads as empty.
+        # An empty read means that the process was killed while it was paused.
         if not content:
             raise ClockBusyError(f"process {self._pid} has ended")
         return content
@@ -235,10 +249,11 @@ class ProcessClocks:
         nanoseconds until the real time catches up. Call the method again after that time. A result of 0 means that the
         reset is complete.
         """
-        # The skew is normally changed only while no thread is in the middle of reading the clock. But if the fake clock
-        # is behind, timed waits return at once, so some thread may be reading it nearly all the time.
-        # So a thread is tolerated if it has fetched the real time and not yet applied the skew. That is safe only if
-        # the fake clock was never ahead. Otherwise the thread would see time go backwards.
+        # Normally, the clock is not reset while a thread is reading it. That could block the reset for long: if the
+        # clock is behind, timed waits return at once, and threads read the clock nonstop.
+        #
+        # So ignore threads that have fetched the true time but have not applied the skew yet. This is safe only if the
+        # fake clock was never ahead. Otherwise, those threads could see time go backwards.
         allowed_address = None
         if self.read_skew(CLOCK_MONOTONIC).is_never_ahead:
             allowed_address = self._code_address + AFTER_SYSCALL_OFFSET

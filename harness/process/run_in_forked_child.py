@@ -57,7 +57,10 @@ def run_module_main(module: ModuleType) -> int | None:
 
 
 def _exec_node_command(command: Sequence[str]) -> None:
-    """Replaces this process with a command. Calls `seccomp_launcher.py` directly, to avoid starting another Python."""
+    """Replaces this process with the given command.
+
+    If the command is `seccomp_launcher.py`, its `main` is called directly, which avoids starting another Python.
+    """
     match command:
         case [sys.executable, "-I", "-S", seccomp_launcher.__file__, *arguments]:
             seccomp_launcher.main(*arguments)
@@ -71,7 +74,7 @@ def enter_netns_and_chdir(netns_path: str, environment: Mapping[bytes, bytes], f
     Raises `OSError`.
     """
     enter_netns(netns_path)
-    # Root keeps its capabilities, as it would across execve(2).
+    # Drop all capabilities, unless the process runs as root. This imitates execve(2), which a forked child skips.
     if os.geteuid():
         header = ctypes.create_string_buffer(struct.pack("=Ii", _LINUX_CAPABILITY_VERSION_3, 0))
         check_libc_result(_libc.capset(header, NO_CAPABILITIES))
@@ -84,14 +87,14 @@ def enter_netns_and_chdir(netns_path: str, environment: Mapping[bytes, bytes], f
 def start_forked_child(main: MainFunction, stdio_fds: Sequence[int], prepare: Callable[[], None] = lambda: None) -> int:
     """Forks, and runs `main` in the child in a new session. Returns the child's pid.
 
-    Raises `HostError` if `prepare` fails in the child.
-
-    Only the main thread may call this function. All other threads vanish in the child, so their sockets would be
-    garbage collected there. That would close file descriptors whose numbers the child has already reused.
+    Raises `HostError` if `prepare` fails in the child. Only the main thread may call this function.
     """
     read_fd, write_fd = os.pipe()
     with open(read_fd, "rb", buffering=0) as error_reader:
         with open(write_fd, "wb", buffering=0) as error_writer:
+            # Forking from any thread but the main one is unsafe. The main thread would not exist in the child, so
+            # Python would free its sockets there. Freeing a socket closes a file descriptor number that the child may
+            # have reused for another file.
             pid = os.fork()
             if not pid:
                 try:
@@ -101,14 +104,15 @@ def start_forked_child(main: MainFunction, stdio_fds: Sequence[int], prepare: Ca
                     error_writer.write(format_os_error(error).encode(errors="replace"))
                     os._exit(node_init_process.EXIT_NOT_STARTED)
                 _run_main_and_exit(main)
-        # The child writes to this pipe only if its set-up fails, and otherwise closes it. This read waits for either.
+        # Wait until the child has finished its set-up. On failure it writes an error message to the pipe. On success it
+        # just closes the pipe.
         if error_message := error_reader.read():
             raise HostError(f"{sys.executable} cannot be started: {error_message.decode()}")
     return pid
 
 
 def _detach_from_parent(stdio_fds: Sequence[int]) -> None:
-    """Leaves the parent's session and event loop, and closes all files but the new standard streams."""
+    """Gives a forked child its own session and standard streams, and closes all other inherited files."""
     gc.freeze()
     signal.set_wakeup_fd(-1)
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)

@@ -1,4 +1,4 @@
-"""Describes in a few lines of text which faults and crash points have been tried on a store, and which have not."""
+"""Describes in a few lines of text which faults have been tried on a store, and which have not."""
 
 from __future__ import annotations
 
@@ -95,10 +95,9 @@ def _describe_tries(tiles: Sequence[Tile]) -> str:
 
 
 def _list_untried_names(coverage: CoverageMap) -> list[str]:
-    """Lists the faults that no run has injected yet.
+    """Returns phrases for the faults that no run has injected yet, such as "12 crash points" or "3 kinds of kill".
 
-    The list starts with the number of untried crash points. Wholly untried fault types follow, and then the untried
-    variants of the other types.
+    Crashes at file system calls come first, then fault types that were never tried, then partly tried types.
     """
     untried_points = len(coverage.points) - count_tried_faults(coverage.points)
     names = []
@@ -116,7 +115,7 @@ def _list_untried_names(coverage: CoverageMap) -> list[str]:
 
 
 def _join_abbreviated_names(names: Sequence[str]) -> str:
-    # One name above the limit is still listed, because "and 1 more" would be no shorter than the name itself.
+    # Do not shorten a list that is only one name too long, because "and 1 more" would save no space.
     if len(names) <= MAX_LISTED_NAMES + 1:
         return ", ".join(names)
     return f"{', '.join(names[:MAX_LISTED_NAMES])} and {len(names) - MAX_LISTED_NAMES} more"

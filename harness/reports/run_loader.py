@@ -36,8 +36,8 @@ from splitbrain.harness.util.files import JSON_DECODE_ERRORS
 
 T = TypeVar("T")
 
-# A run's folder checks/ has one verdict file per workload, and two more with the following names. One is for Raft's
-# safety properties, and the other for the comparison of the nodes' disks.
+# A run's checks/ folder has one verdict file per workload, plus two files with these names. The first holds the result
+# of checking Raft's safety properties, and the second the result of comparing the nodes' disks.
 RAFT_PROPERTIES_CHECK = "promises"
 DISK_COMPARISON_CHECK = "disks"
 
@@ -120,7 +120,7 @@ class RunFiles(msgspec.Struct):
 
     @property
     def roles(self) -> list[RoleLayout]:
-        """Returns the roles that the adapter has declared, or [] for a store without roles."""
+        """Returns the kinds of node in the store, such as "app" and "db", or [] if the adapter declares none."""
         return msgspec.convert(self.stored_plan.get("roles", []), list[RoleLayout])
 
     @property
@@ -128,7 +128,7 @@ class RunFiles(msgspec.Struct):
         return {node: role.name for role in self.roles for node in role.nodes}
 
     def role_of(self, node: str) -> str:
-        """Returns the name of a node's role, or "" if the store has no roles or the node is unknown."""
+        """Returns the node's kind (role), such as "db", or "" if the store has no roles or the node is unknown."""
         return self.role_by_node.get(node, UNNAMED_ROLE)
 
     @property
@@ -147,15 +147,15 @@ class RunFiles(msgspec.Struct):
 
     @property
     def has_raft_events(self) -> bool:
-        """Returns whether the nodes reported Raft events, such as role changes. If not, reports omit Raft terms."""
+        """Returns whether the nodes reported Raft events, such as becoming a candidate or a leader.
+
+        Without such events, reports do not show Raft term numbers.
+        """
         return any(event.get("kind") == "role" for event in self.cluster_events)
 
     @property
     def log_clock_start_ns(self) -> int | None:
-        """Returns the time at which the run started, on the clock that the nodes' log lines are stamped with.
-
-        Returns None if the log lines have no timestamps.
-        """
+        """Returns the run's start time on the clock that is used for log lines, or None if they have no timestamps."""
         return next((event["clock"] - event["t"] for event in self.events_of_kind(LOG_TIMES_START_EVENT)), None)
 
     @property
@@ -164,8 +164,8 @@ class RunFiles(msgspec.Struct):
 
         If several histories are invalid, this is the verdict that the run's headline is about.
         """
-        # `self.checks` also has the verdict on Raft's invariants, which is not about a history. Only that verdict has
-        # the field "broken", which lists the broken invariants.
+        # Keep only the verdicts about client histories. This excludes the verdict on Raft's invariants, which is the
+        # only one with a field named "broken".
         verdicts = [check for check in self.checks if check.get("verdict") == "invalid" and "broken" not in check]
         for finding in sort_root_causes_first(self.findings):
             if finding.check == Check.HISTORY:
@@ -174,10 +174,13 @@ class RunFiles(msgspec.Struct):
 
     @property
     def broken_invariant(self) -> BrokenInvariantAt | None:
-        """Returns the time and place of the run's first broken invariant, failed assertion or node crash.
+        """Returns when and on which node the run's first broken invariant, failed assertion or crash happened.
 
-        Reports show this for a violation that has no counterexample. So the result is None if the run had no violation,
-        or if a history is invalid. It is also None if no recorded event gives the time of the failure.
+        Returns None in these cases:
+
+        - The run had no violation.
+        - The checker rejected the client history. Reports then show the checker's counterexample instead.
+        - No recorded event gives the time of the failure.
         """
         if self.metadata.get("outcome") != Outcome.VIOLATION or self.invalid_verdict is not None:
             return None
@@ -225,9 +228,10 @@ def read_run(folder: Path) -> RunFiles:
 
 
 def list_elections(run: RunFiles, role: str | None = None) -> list[NodeInterval]:
-    """Returns one interval per election that was won in a role, or in any role, sorted by time.
+    """Returns one interval per won election, sorted by time. Each interval lasts until the next election is won.
 
-    Each role has its own leader and its own terms. So an interval ends when the next election of its role is won.
+    A store can have several groups of nodes (roles), such as shards, each with its own elections. `role` selects one
+    group, and None selects all. An election never ends the interval of another group.
     """
     wins = sorted(run.events_of_kind("leader-elected"), key=lambda event: (event["t"], event.get("term", 0)))
     role_by_node = run.role_by_node
@@ -245,8 +249,8 @@ def list_elections(run: RunFiles, role: str | None = None) -> list[NodeInterval]
 def _find_verdict_of_finding(verdicts: list[dict[str, Any]], finding: Finding) -> dict[str, Any] | None:
     """Returns the checker's full verdict for a finding that reports an invalid history.
 
-    A finding has no reference to its verdict. So this looks for a verdict with the same explanation, or failing that,
-    for one about the same workload.
+    A finding does not say which verdict it came from. So this looks for a verdict with the same explanation. If there
+    is none, it takes a verdict about the same workload.
     """
     identifiers = (finding.evidence, finding.subject)
     return max(
@@ -277,7 +281,10 @@ def _parse_violation_event(event: dict[str, Any], crashed_nodes: Collection[str]
 
 
 def _correct_responders(events: list[RecordedEvent], responders: list[Responder]) -> None:
-    """Replaces the node that a client was given with the node that responded, or with "" if that is unknown."""
+    """Sets the `node` field of each completion event to the node that really responded, or "" if that is unknown.
+
+    This can differ from the node that the client was told to use.
+    """
     node_by_op = {responder.op: responder.node for responder in responders}
     for event in events:
         if event.type != "invoke":
@@ -308,9 +315,9 @@ def _read_verdicts(checks_folder: Path, warnings: list[str]) -> list[dict[str, A
         except JSON_DECODE_ERRORS:
             warnings.append(f"checks/{path.name} is incomplete, and was skipped")
             continue
-        # Reports show which key a violation is about, but some verdicts name none, such as a wrong total in the bank
-        # workload. The key of the first operation that could not be linearized is used then. That does not work for a
-        # transaction, which may have several keys.
+        # Reports show which key a violation is about. Some verdicts name no key, such as one about a wrong total in the
+        # bank workload. In that case, use the key of the first operation that could not be linearized. Transactions are
+        # skipped, because they may have several keys.
         first_impossible = verdict.get("first_impossible") or {}
         if verdict.get("key") is None and first_impossible.get("f") != "txn":
             verdict["key"] = first_impossible.get("key")

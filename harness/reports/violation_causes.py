@@ -47,7 +47,7 @@ from splitbrain.harness.util.units import MILLISECOND, SECOND
 MAX_CAUSES = 3
 MAX_EXPLAINED_CYCLE_LENGTH = 3
 MAX_VALUE_LENGTH = 40
-# A log line that is further away from an operation than this is probably unrelated to the operation.
+# A log line is probably unrelated to an operation if more than this much time lies between them.
 MAX_LOG_LINE_DISTANCE_NS = 2 * SECOND
 NODE_DOWN_PHRASES = {"kill": "was killed", "stop": "was stopped with SIGTERM", "power": "lost power"}
 RESTART_PHRASES = {"kill": "after it had been killed", "stop": "after SIGTERM", "power": "after a power cut"}
@@ -125,7 +125,10 @@ def describe_responding_node(run: RunFiles) -> str | None:
 
 
 def _find_missing_updates(run: RunFiles, impossible: RecordedOperation | None) -> list[RecordedOperation]:
-    """Returns the counterexample's completed updates that are missing from the result of the `impossible` operation."""
+    """Returns the writes of the counterexample that completed, but that the wrong response does not reflect.
+
+    `impossible` is the operation that got the wrong response.
+    """
     updates = [
         core for core in list_counterexample_operations(run) if not core.is_read and core.type != "info" and core.node
     ]
@@ -144,8 +147,8 @@ def _may_have_observed(observer: RecordedOperation, update: RecordedOperation) -
     else:
         observed = None
     if update.invocation.f == "add" and type(observed) is int:
-        # A read of a counter returns only the sum. There is no way to tell whether this increment is part of it, so the
-        # read may have observed it.
+        # A counter read returns only a sum, so there is no way to tell which increments it saw. Assume that the read
+        # may have seen this increment.
         return True
     if isinstance(observed, list):
         return written in observed
@@ -157,8 +160,7 @@ def _collect_node_causes(
 ) -> list[_CauseOfOperation]:
     """Collects possible causes of a violation, such as a partition or a restart of a node.
 
-    Two kinds of node are examined: those that acknowledged a lost update, and the one that gave the impossible
-    response.
+    This examines the node that gave the wrong response, and each node that acknowledged a write that was then lost.
     """
     update_causes = [
         _CauseOfOperation(update, sentence)
@@ -182,7 +184,8 @@ def _collect_node_causes(
         *_explain_deposed_leader(run, impossible),
         *_explain_disruptions_during(run, impossible),
     ]
-    # The updates next to a broken invariant are only its context: the response may well reflect all of them.
+    # If no cause was found, at least name the last write that the response missed. Skip this if a user-defined
+    # invariant was broken, because that response may not have missed any write.
     if not sentences and not update_causes and not is_about_user_invariant(run):
         sentences = _explain_last_unobserved_update(impossible, missing_updates)
     if conflicting_read:
@@ -321,8 +324,8 @@ def _explain_deposed_leader(run: RunFiles, impossible: RecordedOperation) -> Ite
     if run.has_raft_events:
         yield f"{node} had been deposed {delay} before: {successor.node} was elected at {election_time}."
     else:
-        # This store does not report its elections, so the harness polls for the leader. The election may have happened
-        # before the poll that noticed it, which is why the sentence says "at least".
+        # The message says "at least" because the exact time of the election is unknown. This store does not report
+        # elections, so the harness only notices a new leader at its next poll.
         yield f"{node} had been deposed at least {delay} before: {successor.node} led at {election_time}."
 
 
@@ -358,8 +361,9 @@ def _find_conflicting_read(run: RunFiles, impossible: RecordedOperation) -> Reco
 def _explain_conflicting_read(read: RecordedOperation, impossible: RecordedOperation) -> str:
     """Returns a sentence about two nodes that returned conflicting values for the same key.
 
-    The earlier `read` saw a write that was never acknowledged, and the later one (`impossible`) did not see it. Either
-    the first node exposed the write too early, or the second node was stale. The sentence names both possibilities.
+    The earlier read (`read`) saw a write that was never acknowledged. The later read (`impossible`) did not see that
+    write. Either the first node exposed the write too early, or the second node was stale. The sentence names both
+    possibilities.
     """
     delay = _format_delay(impossible.start_ns - read.last_event_ns)
     return (
@@ -373,7 +377,7 @@ def _explain_events_after_acknowledgement(
 ) -> Iterator[str]:
     """Yields sentences about what happened to a node, such as a crash, after it acknowledged an update that was lost.
 
-    Only events before the loss was observed are included.
+    Events are left out if they happened after a client noticed the loss.
     """
     node, acknowledged_ns = update.node, update.last_event_ns
     catch_up_ns = CATCH_UP_AFTER_RESTART_NS * _read_time_scale(run)
@@ -401,7 +405,10 @@ def _explain_events_after_acknowledgement(
 def _explain_backend_outage(
     run: RunFiles, missing_updates: list[RecordedOperation], impossible: RecordedOperation
 ) -> Iterator[_CauseOfOperation]:
-    """Yields a cause if a backend, such as a database, went down between an update and the response that lacks it."""
+    """Yields a possible cause of a lost write: a backend, such as a database, went down after the write.
+
+    The outage must lie between the write's acknowledgement and the response that missed the write.
+    """
     for update in reversed(_filter_acknowledged_before(missing_updates, impossible)):
         if outage := find_backend_outage(run, update.last_event_ns, impossible.last_event_ns):
             crash = NODE_DOWN_PHRASES.get(outage.fault.family, f"went down ({outage.fault.description})")
@@ -452,7 +459,7 @@ def _may_explain_operation(line: LogLine, operation: RecordedOperation) -> bool:
         return False
     if line.weight == WRITTEN_VALUE_WEIGHT:
         return True
-    # Time 0 is the start of the run. Earlier lines are the node's startup messages, which are never relevant.
+    # Ignore log lines from before the start of the run (time 0), because they are only startup messages.
     earliest_ns = max(0, operation.start_ns - MAX_LOG_LINE_DISTANCE_NS)
     # A read's result is fixed once it has responded, so later log lines cannot explain it. An update can still be lost
     # after its response, so for an update, the lines shortly afterwards are relevant too.

@@ -26,8 +26,8 @@ class DisplayedRole(StrEnum):
     CANDIDATE = "candidate"
     PRE_CANDIDATE = "pre-candidate"
     FOLLOWER = "follower"
-    # The node still claims to be leader, although another node has become leader.
-    # This role is only used for stores whose nodes write no Raft events.
+    # `DEPOSED` marks a node that still claims to be leader, although another node has become leader. It is used only
+    # for stores that report no Raft events.
     DEPOSED = "deposed"
 
 
@@ -75,11 +75,7 @@ class NodeView(msgspec.Struct, frozen=True, rename="camel"):
 
 
 class VisualiserStep(msgspec.Struct, frozen=True, rename="camel"):
-    """One step of the visualiser, which page/scene.js draws.
-
-    `caption` is the vote count during an election, or the file name for a log line. `focus_index` is the log index
-    that the step is about, or 0 if there is none. `kind` is the kind of the event behind the step.
-    """
+    """One step of a run's animation, which page/scene.js draws."""
 
     at_ns: int
     node: str
@@ -87,8 +83,11 @@ class VisualiserStep(msgspec.Struct, frozen=True, rename="camel"):
     arrows: tuple[MessageArrow, ...]
     nodes: tuple[NodeView, ...]
     blocked_links: tuple[tuple[str, str], ...]
+    # A caption for this frame of the animation: the vote count in an election, or the file name for a log line.
     caption: str = ""
+    # The Raft log index that the step is about, or 0 if there is none.
     focus_index: int = 0
+    # The kind of event that this step shows.
     kind: str = ""
 
 
@@ -128,7 +127,7 @@ EventFields = Mapping[str, Any]
 
 
 class ClusterStateTracker:
-    """Applies events to a model of all nodes, and captures that model as steps for the visualiser."""
+    """Tracks the state of all nodes while a run's events are replayed, and creates the animation's frames from it."""
 
     def __init__(self, node_ids: Sequence[str], entry_labels: EntryLabels) -> None:
         self.nodes = {node_id: DisplayedNode(node_id) for node_id in node_ids}
@@ -173,9 +172,9 @@ class ClusterStateTracker:
         return handler(self.nodes.get(event.node) or DisplayedNode(""), event.fields)
 
     def capture_step(self, event: VisualiserEvent, narration: Narration, focus_index: int) -> VisualiserStep:
-        """Returns a step with the current state of all nodes.
+        """Returns one frame of the animation, which shows the current state of all nodes.
 
-        The step shows the log entries around `focus_index`, or the ends of the logs if `focus_index` is 0.
+        The frame shows the Raft log entries around `focus_index`, or the last entries if `focus_index` is 0.
         """
         if focus_index:
             last_visible_index = focus_index + VISIBLE_LOG_ENTRIES // 3
@@ -232,8 +231,8 @@ class ClusterStateTracker:
 
     def _apply_log_append(self, node: DisplayedNode, fields: EventFields) -> Narration:
         first, last, last_term = fields["first"], fields["last"], fields["term"]
-        # The event gives only the term of the last appended entry. The terms of the other entries are inferred from
-        # `_entry_labels`, which lists the terms that occurred at each log index.
+        # A node reports only the term of the last entry that it appended. For each entry, guess the highest term that
+        # occurred at that log index during the run, but none above the reported term.
         for index in range(first, last + 1):
             possible_terms = (term for term in self._entry_labels.get(index, ()) if term <= last_term)
             node.term_by_index[index] = max(possible_terms, default=last_term)
@@ -308,7 +307,10 @@ class ClusterStateTracker:
         return fields["says"], []
 
     def _apply_observed_leadership(self, new_leader: DisplayedNode, fields: EventFields) -> Narration:
-        """Shows a node as leader. The field "rivals" lists the nodes of its shard, whose leader it replaces."""
+        """Shows a node as the new leader, and marks the previous leader as deposed.
+
+        Only the nodes in `fields["rivals"]` can be deposed, so that the leaders of other shards are not affected.
+        """
         for node in self.nodes.values():
             if node.id in fields["rivals"] and node.role != DisplayedRole.FOLLOWER:
                 node.role = DisplayedRole.DEPOSED

@@ -63,13 +63,14 @@ def run_plan(
 
     `command` is recorded as the command that repeats the run. By default it is derived from the plan.
 
-    `use_search_memory` lets `--faults chaos` on real nodes read and update the search history, which records the faults
-    that earlier runs have tried. Without it, the faults depend on the seed alone.
+    If `use_search_memory` is true, `--faults chaos` on real nodes prefers the faults that earlier runs have tried
+    least, and records its own faults for later runs. If it is false, the faults depend only on the seed.
 
     Raises:
         UsageError: The plan is invalid, or its build does not exist.
         ResultsWriteError: The results cannot be written.
-        ClusterError: This machine cannot run such a cluster. A later failure gives the outcome `infrastructure`.
+        ClusterError: This machine cannot run this kind of cluster. If the cluster fails once the run has begun, the run
+            gets the outcome `infrastructure` instead.
     """
     plan = validate_plan(plan)
     if needs_subprocess_for_git_revision(plan):
@@ -121,15 +122,15 @@ def run_scenario(
     load_history_into_run_log(folder, log)
     analysis = analyze_run(log, progress.print_message)
     if analysis.findings_of_checks(Check.INTERRUPTED):
-        # The user pressed Ctrl-C during the analysis, so this run's faults may have caused a violation that went
-        # unnoticed. Marking the run as interrupted makes later runs try those faults again.
+        # The user pressed Ctrl-C during the analysis, so a violation may have gone unnoticed. Mark the run as
+        # interrupted. Otherwise, later runs would count its faults as tested, and choose them less often.
         log.interrupted = True
 
     coverage = None
     if search_history is not None and log.fault_steps:
         search_history, coverage = _add_run_to_search(log, analysis, metadata, search_history, folder, progress)
-        # The updated search history is the better source for which crashes have been tried: it includes those of this
-        # run only if the run got as far as its final checks.
+        # Report the crashes that the record of all runs counts as tested. This run's crashes are among them only if the
+        # run got as far as its final checks.
         crash_points = search_history.crash_points
     log.crash_points = summarize_crash_points(crash_points, log.crash_visits)
     if report == "unless-pass":
@@ -140,10 +141,10 @@ def run_scenario(
 def _prepare_plan_adapter(
     plan: Plan, conditions: Conditions, progress: ProgressReporter, *, is_new_run: bool = False
 ) -> PreparedAdapter:
-    """Loads the plan's adapter, and prepares the builds of the store that the run needs.
+    """Loads the adapter for the store under test, and prepares the builds of the store that the run needs.
 
-    A plan can ask for random store settings. They are drawn from the seed if `is_new_run` is set. Otherwise, as in a
-    replay, the settings that are stored in the plan are used.
+    The user can ask for randomized store settings. A new run (`is_new_run`) draws them from the seed. A replay reuses
+    the settings that are stored in `plan`.
     """
     settings = {
         "cluster": plan.cluster,
@@ -166,7 +167,7 @@ def _prepare_plan_adapter(
 
 
 def _require_same_nodes(plan: Plan, adapter: PreparedAdapter) -> None:
-    """Raises `UsageError` if the adapter's roles have changed since a stored plan was made."""
+    """Raises `UsageError` if the adapter now defines other nodes than it did when the run was planned."""
     nodes = adapter.capabilities.describe_topology(number_nodes(plan.nodes)).node_ids
     if nodes != plan.node_ids:
         raise UsageError(

@@ -1,6 +1,7 @@
-"""Lists the faults among which `--faults chaos` chooses on real nodes, by names such as `kill:leader`.
+"""Lists the faults that `--faults chaos` may inject on real nodes.
 
-In such a name, `kill` is the fault type and `leader` is the variant. This module calls the whole name a kind.
+Faults have names such as `kill:leader`, where `kill` is the fault type and `leader` is the variant. The code calls the
+full name a "kind".
 """
 
 from __future__ import annotations
@@ -28,7 +29,8 @@ from splitbrain.harness.faults.partition import PARTITION
 from splitbrain.harness.faults.version_change import VERSION
 from splitbrain.harness.topology import Topology
 
-# With one node, `kill:one` and `kill:all` are the same fault, so a type uses only the first of these that it has.
+# In a cluster of one node, all of these targets mean that node. For example, `kill:one` and `kill:all` are the same
+# fault. To avoid duplicates, each fault type uses only the first target in this list that it supports.
 SINGLE_NODE_TARGETS = ("one", "all", "leader", "majority", "minority")
 
 
@@ -49,7 +51,8 @@ def excluded_fault_types(plan: Plan, unavailable_types: Collection[str] = ()) ->
     """
     excluded = {fault_type for fault_type in SCHEDULABLE_TYPES if not fault_fits_cluster(fault_type, plan.nodes)}
     if len(plan.roles) > 1:
-        # Even with only two nodes, one role can be cut off from the other.
+        # Partitions are normally ruled out in a cluster of two nodes. But this store has several kinds of node (roles),
+        # so one kind can still be cut off from another.
         excluded.discard(PARTITION.name)
     excluded.update(unavailable_types, (name[1:] for name in plan.faults if name.startswith("-")))
     if not plan.other_build:
@@ -58,9 +61,9 @@ def excluded_fault_types(plan: Plan, unavailable_types: Collection[str] = ()) ->
 
 
 def allowed_fault_kinds(plan: Plan, unavailable_types: Collection[str] = ()) -> dict[str, list[str]]:
-    """Maps each allowed fault type, such as `kill`, to its allowed kinds, such as `kill:leader`.
+    """Maps each allowed fault type, such as `kill`, to its allowed variants, such as `kill:leader`.
 
-    A kind that is listed twice is tried twice as often.
+    A variant that is listed twice is tried twice as often.
     """
     if CHAOS not in plan.faults:
         return _group_named_kinds_by_type(plan)
@@ -87,7 +90,11 @@ def allowed_fault_kinds(plan: Plan, unavailable_types: Collection[str] = ()) -> 
 
 
 def list_kinds_added_to_chaos(plan: Plan, unavailable_types: Collection[str] = ()) -> list[list[str]]:
-    """Returns the kinds for each aimed name in `--faults`, and for each named kind of a custom fault."""
+    """Returns the faults in `--faults` that are user-defined, or that target a particular node or kind of node.
+
+    Each such fault is expanded into a list of full names. For example, `kill:app` may give a list that includes
+    `kill:app:one`.
+    """
     groups = []
     for name in plan.faults:
         fault_type = parse_fault_type_from_name(name)
@@ -101,7 +108,10 @@ def list_kinds_added_to_chaos(plan: Plan, unavailable_types: Collection[str] = (
 
 
 def _spread_kinds_over_roles(fault_type: str, kinds: Sequence[str], topology: Topology) -> list[str]:
-    """Turns kinds such as `kill:one` into a kind for each role that they suit, such as `kill:app:one`."""
+    """Expands fault names into one name for each suitable group of nodes (role).
+
+    For example, `kill:one` may become `kill:app:one` and `kill:db:one`.
+    """
     if fault_type == PARTITION.name:
         return _list_aimed_kinds(fault_type, topology)
     groups = spread_over_roles(fault_type, [kind.partition(":")[2] for kind in kinds], topology)
@@ -135,7 +145,7 @@ def unused_opt_in_faults(plan: Plan, unavailable_types: Collection[str] = ()) ->
         if kind in plan.faults or fault_type in excluded:
             continue
         if (fault_type, variant) == (CRASH.name, MINORITY_VARIANT):
-            # `crash:minority` is a subset of the default crash faults, so suggesting it would add no coverage.
+            # Do not suggest `crash:minority`, because the default crash faults already include it.
             continue
         if fault_type == COMPOUND.name:
             compound = COMPOUND_FAULTS[variant]
@@ -160,7 +170,8 @@ def equivalent_fault_names(kind: str, node_count: int) -> list[str]:
 def fault_kind_name(fault: Fault) -> str:
     """Returns a fault's name such as `kill:leader`, or only its type such as `kill` if the variant is unknown."""
     if fault.parameters.get("phase") == NodePhase.FIRST_START:
-        # A crash during a node's first start is not scheduled, so it does not count as a try of, say, `crash:kill`.
+        # Return just "crash" for a crash during a node's first start. Such a crash is not part of the fault schedule,
+        # so it must not count as a test of a scheduled fault such as `crash:kill`.
         return fault.family
     if variant := fault.parameters.get(VARIANT_PARAMETER):
         return f"{fault.family}:{variant}"
@@ -177,7 +188,7 @@ def _list_default_kinds(fault_type: str) -> list[str]:
 
 
 def _list_distinct_kinds(fault_type: str, node_count: int) -> list[str]:
-    """Returns the default kinds of a fault type, such as `kill:leader`, that suit a cluster of this size.
+    """Returns the default variants of a fault type, such as `kill:leader`, that suit a cluster of this size.
 
     If several names mean the same fault in this cluster, only the first is returned.
     """

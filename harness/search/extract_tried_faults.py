@@ -42,8 +42,8 @@ def build_search_run_record(log: RunLog, analysis: RunAnalysis, fingerprint: str
         role = log.role_of_fault(culprit).name
         failed_point = FailedCrashPoint(NodePhase(culprit.parameters["phase"]), culprit.parameters["point"], role)
     if is_checked:
-        # Later runs avoid a crash that was blamed for a violation, so that they can find other bugs.
-        # No crash is blamed for mere errors in a node's log, since those do not end a run and often have other causes.
+        # Find the crash that probably caused the violation. Later runs avoid that crash, so that they can find other
+        # bugs. Errors in a node's log are ignored here, because they do not end a run and often have other causes.
         disruptive = [finding for finding in violations if finding.check != Check.LOG]
         crash_attempts = _mark_failed_crash_attempts(log, _guess_culprit_fault(disruptive, log, analysis))
     else:
@@ -61,9 +61,9 @@ def _list_damaged_files(log: RunLog) -> list[DamagedFile]:
 
 
 def _blame_last_crash_of_aborted_run(log: RunLog) -> list[CrashAttempt]:
-    """Returns the last crash of an aborted run, marked as failed, in a list. The list is empty if there is none.
+    """Blames an aborted run on the last node crash that was injected, so that later runs avoid that crash.
 
-    That crash may have caused the abort, so later runs should avoid it.
+    Returns a list that holds that crash with `failed=True`, or [] if no crash is to blame.
     """
     if log.interrupted:
         return []
@@ -72,10 +72,10 @@ def _blame_last_crash_of_aborted_run(log: RunLog) -> list[CrashAttempt]:
 
 
 def _mark_failed_crash_attempts(log: RunLog, culprit: Fault | None) -> list[CrashAttempt]:
-    """Returns the crash attempts, with `failed` set on the crashes that probably caused a violation.
+    """Returns the run's attempts to crash a node, with `failed` set on those that probably caused a violation.
 
-    `culprit` is the fault that is suspected of the violation. It may have crashed a node at several file system calls,
-    and any of these crashes may have done the damage. So the latest attempt at each of those calls is marked.
+    `culprit` is the fault that is suspected of causing the violation. One fault can crash a node several times, at
+    different file system calls. Any of these crashes may be to blame, so the most recent crash at each call is marked.
     """
     attempts = log.crash_visits
     crashes = crashes_from_parameters(culprit.parameters) if culprit else []
@@ -100,11 +100,14 @@ def _list_fault_attempts(log: RunLog, culprit: Fault | None, *, is_checked: bool
             duration_ns = max(step.at for step in log.fault_steps) - start_ns
         if isinstance(fault.at, int) and isinstance(fault.until, int):
             if start_ns >= culprit_start_ns:
-                # Only the planned time counts, or waiting for a broken store would use up this fault type's budget.
+                # Record only the planned duration, because the fault may have been kept waiting by an already broken
+                # store. Each fault type has a time budget over all runs, and that wait would use it up.
                 duration_ns = 0
-            # At least the planned duration counts, because the next fault does not start sooner if this one ends early.
+            # Record at least the planned duration. A fault that ends early still uses up its whole time slot, because
+            # the next fault does not start sooner.
             duration_ns = max(duration_ns, fault.until - fault.at)
-        # A scripted fault that was aborted never reached the state that it tests, so it does not count as tried.
+        # A multi-step fault that was aborted did not reach the situation that it is meant to test. So it does not count
+        # as tried.
         was_aborted = any(step.evidence.get("completed") is False for step in steps)
         took_effect = is_checked and FaultPhase.TOOK_EFFECT in time_ns_by_phase and not was_aborted
         yield FaultAttempt(fault_kind_name(fault), round(duration_ns / SECOND, 3), took_effect, failed=fault is culprit)
@@ -137,7 +140,7 @@ def _guess_culprit_fault(violations: Sequence[Finding], log: RunLog, analysis: R
 
 
 def _list_impossible_operation_times(log: RunLog, analysis: RunAnalysis) -> Iterator[int]:
-    """Yields, for each invalid history, the invocation time of the first operation that the checker cannot explain."""
+    """Yields, for each invalid history, the time at which its first impossible operation was invoked."""
     for verdict in analysis.verdicts.values():
         index = (verdict.as_dict().get("first_impossible") or {}).get("invoke_index")
         if index is not None:

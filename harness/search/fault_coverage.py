@@ -31,7 +31,7 @@ class FaultKindSummary(msgspec.Struct, frozen=True):
     tries: int
     # `total_tries` counts how often the fault took effect in all runs against this store.
     total_tries: int
-    # `failures` counts how often this was the last fault before a violation.
+    # `failures` counts how often the fault was the last one to be injected before a violation.
     failures: int
 
     @property
@@ -57,7 +57,8 @@ class SearchCoverage(msgspec.Struct, frozen=True):
     since_change: SearchTotals | None = None
     # These kinds of faults suit the store, but run only if the user names them.
     on_request: list[str] = []
-    # This counts, over all runs, each known pair of a kind of damage and a kind of file, such as `truncate wal/*.wal`.
+    # How often each kind of file damage has been tried in all runs. A key names the damage and the files, such as
+    # `truncate wal/*.wal`.
     damaged_files: dict[str, int] = {}
 
 

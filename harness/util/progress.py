@@ -23,14 +23,17 @@ SECONDS_BAR_FORMAT = "{task.completed:4.1f} of {task.total:g} s {task.descriptio
 
 
 class EscapingConsole(Console):
-    """A rich console that is safe for untrusted text, and that survives a closed pipe, as after `| head`."""
+    """A `rich.Console` that escapes untrusted text, and that tolerates a closed pipe, as after `| head`."""
 
     def render_str(self, text: str, **options: Any) -> Text:
         """Escapes control characters in every printed string, and keeps a key such as `:x:` from becoming an emoji."""
         return super().render_str(escape_for_terminal(text), **{**options, "emoji": False})
 
     def on_broken_pipe(self) -> None:
-        """Discards all further output. By default rich would exit with status 1, which means "violation" here."""
+        """Discards all further output once the pipe is closed.
+
+        By default, the `rich` library would exit with status 1, which Splitbrain uses to report a violation.
+        """
         self.quiet = True
 
 
@@ -48,7 +51,7 @@ class ProgressReporter:
         """Shows a message on a line of its own."""
 
     def update_progress(self, elapsed_seconds: float, total_seconds: float, status: str) -> None:
-        """Shows how far the work has come, together with a short description of its current state."""
+        """Shows the progress of a run or another long task. `status` is a short text about its current state."""
 
 
 class SilentProgress(ProgressReporter):

@@ -1,4 +1,4 @@
-"""Defines `ClientProgram`, with which an adapter names its client.
+"""Defines `ClientProgram`, with which an adapter declares an external program that acts as the store's client.
 
 This module runs in the adapter's environment, so it uses only the standard library.
 """
@@ -31,10 +31,10 @@ class ClientProgram:
 
         Args:
             command: the command that starts the program.
-            operations: the operations that the program supports, by the names of an adapter's methods.
+            operations: the names of the operations that the program supports, such as ["read", "write", "cas"].
             make: the command that builds the program before each run.
             folder: the working directory of both commands, relative to the adapter's file.
-            arguments: a function `(adapter, node, nodes)` that returns further words for the command line.
+            arguments: a function `(adapter, node, nodes)` that returns extra command line arguments.
         """
         if not _is_list(command) or not command:
             raise TypeError(f'the command of ClientProgram is {command!r}; it must be a list of words: ["./client"]')
@@ -59,7 +59,8 @@ class ClientProgram:
         self.arguments = arguments
 
     def __set_name__(self, adapter_class: type, _name: str) -> None:
-        # The folder is relative to the file that declares the program, even if a subclass is in another folder.
+        # Resolve the program's folder relative to the file that declares the program. A subclass of the adapter in
+        # another folder then still finds the program.
         self.folder = Path(inspect.getfile(adapter_class)).parent / self.folder
 
     def build_command_line(self, system: System, node: Node, nodes: Sequence[Node]) -> list[str]:
@@ -70,9 +71,14 @@ class ClientProgram:
         return [*self.command, *map(str, arguments)]
 
     def list_files(self) -> list[str]:
-        """Returns the files that the two commands name. If one of them changes, the adapter is checked again."""
+        """Returns the files that appear in the commands that build and start the client program.
+
+        These files count as part of the adapter. So if one changes, the cached result of checking the adapter is
+        discarded.
+        """
         paths = {os.path.normpath(self.folder / word) for word in (*self.command, *self.make)}
-        # Unlike `Path.is_file`, this function accepts a word that is too long for a file name.
+        # Use `os.path.isfile`, because `Path.is_file` raises an error if a command line argument is too long to be a
+        # file name.
         return sorted(filter(os.path.isfile, paths))
 
 

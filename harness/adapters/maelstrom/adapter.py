@@ -64,7 +64,7 @@ class Refused(NotDone):
 
 @cache
 def open_client_message_log(folder: Path) -> MessageLog:
-    """Returns the log of the messages that clients exchange with the node in this folder."""
+    """Opens `clients.jsonl` in a node's folder. That file logs the messages between the node and its clients."""
     return MessageLog(os.open(folder / "clients.jsonl", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644))
 
 
@@ -113,7 +113,10 @@ class Maelstrom(System):
         return [sys.executable, "-I", "-S", RELAY, json.dumps(relay_settings)]
 
     def begin(self, nodes: Sequence[Node]) -> None:
-        """Sends a test request, and raises `AdapterError` if the program responds that it lacks this workload."""
+        """Checks that the Maelstrom program supports the selected workload, by sending it one harmless request.
+
+        Raises `AdapterError` if the program responds with the error "not supported".
+        """
         workload, *other_workloads = self.settings["workloads"]
         if other_workloads or workload not in WORKLOADS:
             choices = ", ".join(WORKLOADS)
@@ -315,7 +318,7 @@ def grid_topology(names: Sequence[str]) -> dict[str, list[str]]:
     }
 
 
-# The following aliases keep subclasses working that were written for earlier releases.
+# These are the old names of renamed functions. Adapters written for earlier releases may still use them.
 diary_at = open_client_message_log
 elements = json_to_scalars
 grid = grid_topology

@@ -1,6 +1,6 @@
 """Defines the result of a comparison of two builds, computes its statistics, and renders it as a table or a page.
 
-With a probability of 95 %, all confidence intervals of a comparison contain the true ratios at the same time.
+The 95 % confidence level applies to all metrics together: the chance that any interval is wrong is at most 5 %.
 """
 
 from __future__ import annotations
@@ -25,17 +25,18 @@ METRIC_KEYS = [metric.key for metric in METRICS]
 # A comparison keeps adding runs until its measurement of this metric, the median latency, is precise enough.
 PRIMARY_METRIC = "p50"
 MIN_PAIRS = 8  # With fewer pairs of runs than this, the measurements may agree by chance.
-# Timings on real clusters always vary by about 2.5 % between runs.
-# A smaller measured standard deviation (of the timings' logarithms) is luck, and is raised to this value.
+# Timings on real clusters vary by about 2.5 % between runs. If a few runs agree more closely than that, it is only
+# luck. So the statistics assume at least this relative standard deviation.
 MIN_REAL_CLUSTER_SPREAD = 0.025
-# One build may have more runs with a violation, or more unavailable runs (see below), than the other by mere chance.
-# Such a difference counts as real only if Fisher's exact test gives a p-value below this level.
+# One build may fail more runs than the other by chance alone. So a difference in the number of failed runs counts only
+# if Fisher's exact test gives a p-value below this level. This applies to runs with a violation, and to runs in which
+# the store hardly responded.
 SIGNIFICANCE_LEVEL = 0.01
 # A run counts as unavailable if less than this fraction of its operations got a response.
 # The timings of such a run are meaningless, and are ignored.
 MIN_AVAILABILITY = 0.1
 MAX_BUILD_NAME_LENGTH = 40
-# The ratio plot has a symmetric axis, such as 1/2 to 2. Its upper end lies between these two values.
+# The plot of the ratios between two builds has an axis from 1/x to x. These constants are the bounds for x.
 MIN_PLOT_FACTOR = 1.25
 MAX_PLOT_FACTOR = 10.0
 MAX_PRINTED_DETECTABLE_RATIO = 10.0
@@ -67,8 +68,8 @@ class Comparison(msgspec.Struct, frozen=True):
     runs: list[RunResult]
     folder: str
     wall_seconds: float
-    # The rate at which clients send operations during the faults, per second. If it is 0, each build's throughput is
-    # measured before the faults, and its clients then send at a quarter of that rate.
+    # The operations per second that clients send during the faults. 0 means that the rate is chosen automatically, as a
+    # quarter of the throughput that each build reached before the faults.
     rate: float = 0.0
 
 
@@ -98,15 +99,18 @@ class PairedRuns(msgspec.Struct, frozen=True):
     a: str
     b: str
     runs: Sequence[tuple[str, RunMetrics]]  # Each run is tagged with its side, "a" or "b".
-    # An optional function that returns those failures of a run that the user has not marked as known. If it is set, any
-    # such failure of build B fails the comparison, even if build A has the same failure.
+    # An optional function that returns a run's new failures, meaning those that the user has not marked as known. If it
+    # is set, any new failure of the tested build fails the comparison, even if the baseline build has it too.
     find_new_signatures: NewSignatureFinder | None = None
 
     def select_runs_of_side(self, side: str) -> list[RunMetrics]:
         return [run for run_side, run in self.runs if run_side == side]
 
     def split_by_build(self) -> tuple[BuildRuns, BuildRuns]:
-        """Returns the runs of A and of B. The builds are called "A" and "B" if their names are equal or too long."""
+        """Returns the runs of the baseline build and the runs of the tested build, each with a name to display.
+
+        If the builds' own names are equal or too long, the names "A" and "B" are used instead.
+        """
         name_a, name_b = self.a, self.b
         if name_a == name_b or max(len(name_a), len(name_b)) > MAX_BUILD_NAME_LENGTH:
             name_a, name_b = "A", "B"
@@ -120,7 +124,7 @@ class PairedRuns(msgspec.Struct, frozen=True):
 
 
 class LimitStatus(StrEnum):
-    """Whether the runs show that a metric of B is within the user's limit."""
+    """Says whether a metric of the tested build, such as its latency, is within the limit that the user has set."""
 
     KEPT = "kept"
     EXCEEDED = "exceeded"
@@ -140,17 +144,16 @@ def _was_mostly_unavailable(run: RunMetrics) -> bool:
 def estimate_metric_ratios_between_builds(pairs: PairedRuns) -> dict[str, Ratio]:
     """Estimates the ratio of build B to build A for each metric, with a confidence interval.
 
-    Every interval has a small chance of missing the true ratio, and these chances add up. To keep their sum below
-    `ALPHA`, each interval gets only a share of it. Median latency gets a third of `ALPHA`, which gives it the narrowest
-    interval, and the other metrics share one half.
-
-    The last sixth is a safety margin. It is needed because a comparison stops sooner if its runs happen to agree, which
-    makes the intervals slightly too narrow.
+    The intervals are wide enough that the chance of any one of them being wrong is at most `ALPHA`.
     """
     usable_pairs = [pair for pair in pairs.complete_pairs if not any(map(_was_mostly_unavailable, pair))]
     is_real_cluster = any(run.record.cluster != "sim" for _, run in pairs.runs)
     ratios = {}
     for key in METRIC_KEYS:
+        # Each confidence interval has a small chance of being wrong, and these chances must add up to at most `ALPHA`.
+        # So median latency gets 1/3 of `ALPHA`, and all other metrics together get 1/2. The remaining 1/6 is a safety
+        # margin. It is needed because a comparison stops sooner if its runs happen to agree, which makes the intervals
+        # too narrow.
         alpha = ALPHA / 3 if key == PRIMARY_METRIC else ALPHA / 2 / (len(METRIC_KEYS) - 1)
         is_timing = key not in {"availability", "written"}
         min_spread = MIN_REAL_CLUSTER_SPREAD if is_real_cluster and is_timing else 0.0
@@ -161,11 +164,11 @@ def estimate_metric_ratios_between_builds(pairs: PairedRuns) -> dict[str, Ratio]
 
 
 def is_comparison_decided(pairs: PairedRuns, limits: Mapping[str, float], target_difference: float) -> bool:
-    """Returns whether a comparison of two builds is precise enough that it needs no more runs.
+    """Returns whether a comparison of two builds has enough runs to stop.
 
-    That is the case if a latency difference of `target_difference` would have been detected, and if every metric that
-    the user has limited is clearly within or clearly beyond its limit. It does not matter whether a difference was
-    found.
+    The runs must be able to detect a latency difference as small as `target_difference`. They do not have to find one.
+
+    The user may also have set limits, such as "at most 20 % slower". The runs must then show whether each limit is met.
     """
     if len(pairs.complete_pairs) < MIN_PAIRS:
         return False
@@ -192,8 +195,8 @@ def check_performance_limits(
         if not any(value > 0 for value in values_a | values_b):
             continue
         if {0} in (values_a, values_b):
-            # One build measured zero in every run, so there is no ratio to compare with the limit. Instead, B is within
-            # the limit if it is the better of the two builds, and exceeds the limit otherwise.
+            # One build measured zero in every run, so the ratio between the builds is meaningless. The user's limit
+            # then counts as exceeded only if the tested build (B) is the worse of the two.
             is_b_better = (values_a == {0}) == metric.more_is_better
             statuses[metric.name] = LimitStatus.KEPT if is_b_better else LimitStatus.EXCEEDED
         else:
@@ -207,8 +210,8 @@ def check_performance_limits(
 def _check_ratio_against_limit(metric: ComparisonMetric, ratio: Ratio, limit: float) -> LimitStatus:
     if ratio.low is None or ratio.high is None:
         return LimitStatus.UNDECIDED
-    # The ratio is B / A. For a metric such as latency, a ratio above 1 means that B is worse. For a metric such as
-    # throughput it means the opposite, so the interval is inverted before it is compared with the limit.
+    # `ratio` is the tested build's value divided by the baseline's. For latency, a higher ratio is worse. For
+    # throughput, a higher ratio is better, so the ratio is inverted. After that, higher always means worse.
     best_case, worst_case = (1 / ratio.high, 1 / ratio.low) if metric.more_is_better else (ratio.low, ratio.high)
     if best_case > 1 + limit:
         return LimitStatus.EXCEEDED
@@ -218,7 +221,10 @@ def _check_ratio_against_limit(metric: ComparisonMetric, ratio: Ratio, limit: fl
 
 
 def format_comparison_table(comparison: Comparison, *, brief: bool = False) -> list[tuple[str, str, str, str, str]]:
-    """Returns the table's cells, starting with the headings. With `brief`, only the ratios show their intervals."""
+    """Returns a table that compares the metrics of two builds, as rows of strings. The first row has the headings.
+
+    With `brief`, confidence intervals are shown only in the column "B / A".
+    """
     table = [("", f"A: {comparison.a}", f"B: {comparison.b}", "B / A", "visible from")]
     for row in comparison.rows:
         name = f"{row.name} ({row.unit})" if row.unit else row.name
@@ -231,7 +237,8 @@ def format_comparison_table(comparison: Comparison, *, brief: bool = False) -> l
 def format_min_detectable_difference(ratio: Ratio | None) -> str:
     if ratio is None or ratio.min_detectable is None:
         return ""
-    # After only two or three pairs of runs, only a huge difference could be detected. Its exact size helps nobody.
+    # With only two or three pairs of runs, the smallest detectable difference is huge. The exact number would not be
+    # useful, so it is not printed.
     if ratio.min_detectable >= MAX_PRINTED_DETECTABLE_RATIO:
         return "over tenfold"
     return format_fraction_as_percent(ratio.min_detectable - 1)

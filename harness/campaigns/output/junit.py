@@ -1,8 +1,8 @@
-"""Renders a campaign as JUnit XML, which most CI servers can display.
+"""Renders the results of a campaign (a matrix of test runs) as JUnit XML, which most CI servers can display.
 
-A test case must keep its name from one campaign to the next, or the server treats it as a new test. So if a
-configuration's seeds change each time, or run in batches, the whole configuration is one test case. Otherwise each run
-is a test case.
+Normally each run is one test case, with its seed in the name. But CI servers track a test by its name, so a changing
+seed would look like a new test every time. If the seeds change, all runs with the same settings therefore form one test
+case. Seeds that are simulated in batches are combined in the same way.
 """
 
 from __future__ import annotations
@@ -113,7 +113,10 @@ def _make_test_case(report: CampaignReport, cell: Cell, variant: str, seconds: f
 
 
 def _add_outcome_element(case: ET.Element, outcome: Outcome, lines: Sequence[str], *, is_known: bool) -> None:
-    """Marks a test case as skipped, failed or erroneous, unless it passed. The first line becomes the message."""
+    """Adds a JUnit `skipped`, `failure` or `error` element to a test case that did not pass.
+
+    `lines[0]` becomes the element's `message` attribute.
+    """
     if is_known:
         ET.SubElement(case, "skipped", message=_sanitize_for_xml(lines[0]))
     elif outcome != Outcome.PASS:

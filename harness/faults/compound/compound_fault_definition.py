@@ -9,7 +9,7 @@ from splitbrain.harness.faults.compound.scenario_scripting_api import Script
 
 ScriptFunction = Callable[[Script], Coroutine[float, None, None]]
 
-# A compound fault needs this many nodes, because a smaller cluster has no majority when one node is down.
+# Multi-step (compound) faults need this many nodes. A smaller cluster has no majority when one node is down.
 MIN_NODES = 3
 
 
@@ -17,10 +17,11 @@ MIN_NODES = 3
 class CompoundFault:
     # Users select the fault by this name, as in `--faults compound:NAME`.
     name: str
-    # Reports describe the fault with this summary, for example "the syncs of all nodes fail".
+    # This text describes the fault in reports, for example "the syncs of all nodes fail".
     summary: str
     run: ScriptFunction
-    # `fault_types` lists the simple faults that the script uses, such as "kill". It runs only if all are allowed.
+    # These are the simple faults, such as "kill", that this fault combines. If the user excludes any of them, this
+    # fault is left out too.
     fault_types: frozenset[str]
     needs_leader: bool = True
     # If `opt_in` is set, the fault runs only when the user names it, because even correct stores may fail under it.

@@ -72,7 +72,7 @@ class SimulatedControls:
         return self._inject_simple_fault(CLOG, edges=edges, hold=True)
 
     def hold_connection(self, edge: Edge) -> Injection:
-        """Holds back all messages on the link, because a simulated link has only one connection."""
+        """Holds back all messages on the link. A simulated link has only one connection, so there is none to choose."""
         return self.hold_messages([edge], None)
 
     def delay_messages(self, edges: Sequence[Edge], seconds: float) -> Injection:
@@ -106,8 +106,8 @@ class SimulatedControls:
         )
         active = SimulatedFault(fault, tuple(nodes), [ctx.network.peers[source][target] for source, target in edges])
         fault_type.simulated.inject(ctx, active)
-        # A simulated fault reports its effect only when it is healed. So checking it, just before the undo, heals it.
-        # Both the check and the undo call `heal`, so its result is cached to heal the fault only once.
+        # In the simulator, a fault reports whether it took effect only when it is healed. So both verifying and undoing
+        # the fault must call `heal`. `functools.cache` makes the second call reuse the first result.
         heal_once = cache(lambda: fault_type.simulated.heal(ctx, active))
         return Injection(fault_type.name, heal_once, lambda: any(heal_once().values()) or None)
 
@@ -135,7 +135,10 @@ def _resume_script(ctx: SimulatedFaultContext, active_fault: SimulatedFault) -> 
 
 
 def end_simulated_compound_fault(_ctx: SimulatedFaultContext, active_fault: SimulatedFault) -> Evidence:
-    """Stops the script and undoes its remaining faults. If they took effect, returns the script's steps as evidence."""
+    """Stops a multi-step fault, and undoes whatever it has left active.
+
+    Returns the list of its steps if the fault took effect, and otherwise an empty dict.
+    """
     active_fault.is_healed = True
     active_fault.saved_state["coroutine"].close()
     script: Script = active_fault.saved_state["script"]

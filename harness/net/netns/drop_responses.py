@@ -33,12 +33,11 @@ from splitbrain.harness.net.netns.nftables_expressions import (
 IP_PROTOCOL_OFFSET = 9
 TCP_FLAGS_OFFSET = 20 + 13
 TH_PUSH = 0x08
-# A caller may let some packets through before the dropping starts. This caps that number, far above what one operation
-# needs.
+# At most this many packets can be let through before responses start to be dropped. One operation needs far fewer.
 MAX_ALLOWED_PACKETS = 10_000
 
-# This matches the packets to drop: TCP segments with the PSH flag, which the last segment of each write has. So no
-# message arrives complete, while the segments that open and close connections still pass.
+# This matches TCP segments with the PSH flag. The last segment of every write carries that flag, so dropping these
+# segments keeps any message from arriving complete. Segments that open and close connections still pass.
 MATCH_TCP_PUSH = (
     load_packet_bytes(IP_PROTOCOL_OFFSET, 1),
     match_register_value(bytes([socket.IPPROTO_TCP])),

@@ -31,7 +31,8 @@ SEQUENCE_NUMBER_BYTES = 4
 BURST_PROBE_BYTES = 200
 MAX_PROBE_BYTES = 256
 
-# EPERM means that a local nftables rule dropped the datagram. The others occur while a namespace is being torn down.
+# These errors from sendto() just mean that the probe was lost. EPERM occurs if a local nftables rule drops the
+# datagram. The remaining errors occur while a network namespace is being removed.
 UNDELIVERABLE_ERRORS = {errno.EPERM, errno.ENETUNREACH, errno.EHOSTUNREACH, errno.ENETDOWN, errno.ECONNREFUSED}
 
 
@@ -69,9 +70,10 @@ class NetworkProber:
     def probe_reachability(
         self, pairs: Collection[AddressPair], link_delay_seconds: float = 0.0
     ) -> dict[AddressPair, bool]:
-        """Sends UDP probes over each address pair, and returns whether one arrived; see `Network.probe_reachability`.
+        """Sends UDP test packets over each link, and returns for each link whether any packet arrived.
 
-        The last attempt waits `link_delay_seconds` longer, in case a fault delays the link.
+        Lost packets are sent again a few times. The final wait is extended by `link_delay_seconds`, in case a fault
+        delays the link. See also `Network.probe_reachability`.
         """
         with self._lock, selectors.DefaultSelector() as selector:
             pairs_by_token = _assign_probe_tokens(pairs, self._sockets)
@@ -104,9 +106,10 @@ class NetworkProber:
 
     @contextmanager
     def _open_temporary_sockets(self, pairs: Collection[AddressPair]) -> Iterator[dict[str, socket.socket]]:
-        """Yields a newly opened socket for each address in `pairs` that exists.
+        """Opens a new socket at each IP address in `pairs`, for the duration of a `with` block.
 
-        A slow measurement uses these instead of the shared sockets, so that other probes need not wait for it.
+        Addresses whose node is gone are skipped. Slow measurements use these sockets, because using the permanent ones
+        would make all other probes wait.
         """
         addresses = {address for pair in pairs for address in pair}
         with self._lock:

@@ -1,8 +1,10 @@
 """Intercepts the connect() calls of programs with seccomp, and can change the port that they connect to.
 
 The port is overwritten in the program's memory, and the kernel then executes the call. So non-blocking sockets,
-timeouts and signals behave as usual. The program may later reuse the overwritten port, and `relays.py` handles that
-case.
+timeouts and signals behave as usual.
+
+The changed port stays in the program's memory, so the program may use it in a later connect(). `relays.py` then
+translates it back to the original port.
 
 UDP and TCP Fast Open through sendto(2) are not redirected.
 """
@@ -63,8 +65,8 @@ class ConnectListener(SeccompListener):
             if address is None or b"TCP" not in os.getxattr(f"/proc/{call.thread_id}/fd/{fd}", "system.sockprotoname"):
                 return ConnectCall(call)
         except PermissionError:
-            # The target address cannot be read from the caller's memory, but its length is known. If no IP address has
-            # that length, the call needs no redirection and may proceed.
+            # The caller's memory is not readable, so only the size of the connect() address is known. If that size
+            # rules out an IPv4 or IPv6 address, the connect() needs no redirection and may proceed.
             if sockaddr_bytes not in {SOCKADDR_IN_BYTES, SOCKADDR_IN6_BYTES, SOCKADDR_STORAGE_BYTES}:
                 return ConnectCall(call)
             self.fail_call(call, errno.EACCES)

@@ -27,16 +27,19 @@ LINGER_WITH_ZERO_TIMEOUT = struct.pack("=ii", 1, 0)
 
 
 class ResponseDropper:
-    """Makes the proxy hold back responses, after letting the first `allowed_chunks` chunks of data through.
+    """Makes the proxy hold back responses, after letting the first `allowed_chunks` chunks through.
 
-    A chunk is what one read from a socket returns. Several links can share one dropper, and so share that allowance.
+    A chunk is the data from one recv() call. If several links share one dropper, the limit is their total.
     """
 
     def __init__(self, allowed_chunks: int) -> None:
         self._remaining_chunks = allowed_chunks
 
     def should_withhold_chunk(self, chunk: Chunk) -> bool:
-        """Returns whether to hold back this chunk, and counts it. A chunk that signals a close or a reset passes."""
+        """Returns False for the first `allowed_chunks` chunks of data, and True for all later ones.
+
+        The end of a stream and a connection reset always pass, and are not counted.
+        """
         if not chunk:
             return False
         self._remaining_chunks -= 1
@@ -54,7 +57,7 @@ class ProxyLink:
         self.is_fault_free = True
         # This counts how often the current partition has blocked data or a connection attempt on this link.
         self.blocked_count = 0
-        # This counts the chunks of data that were sent on this link since a fault last began to drop its responses.
+        # This counts the chunks of data sent on this link. It is reset whenever the link starts to drop responses.
         self.response_chunk_count = 0
         self.open_streams: set[RelayStream] = set()
         self.stalled_streams: set[RelayStream] = set()
@@ -77,9 +80,9 @@ class ProxyLink:
         self._resume_stalled_streams()
 
     def hold_largest_stream(self) -> None:
-        """Holds back the data of one connection on this link, preferably the one that replicates data.
+        """Stalls one TCP connection on this link, preferably the one that replicates the store's data.
 
-        That is assumed to be the connection that carries the largest of the next few messages.
+        The proxy watches the next few messages, and assumes that the largest message belongs to that connection.
         """
         self._picker = ConnectionPicker()
         self._resume_stalled_streams()

@@ -1,13 +1,12 @@
-"""Simulates the host of one Raft node: its process, event loop, storage and clock. It makes no decisions about Raft.
+"""Simulates the machine that runs one Raft node: its process, event loop, storage and clock.
 
-The host follows the same rules as the real server (`raftnode/server.py`):
+The Raft logic, storage, recovery and request parsing are the real node's code, so this module makes no decisions about
+Raft. The simulated event loop follows the same rules as the real server (`raftnode/server.py`):
 
-- One iteration of the event loop handles all inputs that arrived while the CPU was busy.
-- A message or response leaves only when the disk write (`Persist`) named by its `after` field is durable.
-- The disk handles all queued `Persist` requests with one write and one sync.
+- One iteration handles all inputs that arrived while the CPU was busy.
+- A message or response is held back until the disk write named in its `after` field is durable.
+- All queued log changes go to the disk with one write and one sync.
 - A failed sync stops the node.
-
-Storage, recovery and request parsing are the node's own code.
 """
 
 from __future__ import annotations
@@ -58,14 +57,15 @@ NODE_CODE_ERRORS = (Exception, SystemExit)
 
 
 class StepObserver:
-    """Receives a callback for every step of every host. A subclass may raise InvariantViolation to end the run.
+    """Gets a callback whenever a simulated node handles an input (a "step"), sends, syncs, crashes or restarts.
 
-    This base class checks nothing. As on a real cluster, only the nodes' event logs can then reveal a violation.
-    `harness/sim/invariants/step_checks.py` has the subclass that checks Raft's invariants.
+    The subclass in `harness/sim/invariants/step_checks.py` checks Raft's invariants, and raises InvariantViolation to
+    end the run. This base class checks nothing, so only the nodes' event logs can reveal a broken invariant, as on a
+    real cluster.
     """
 
     def on_step(self, host: SimulatedHost, event: Event, effects: list[Effect]) -> None:
-        """Runs after a step of the Raft core, before any of its effects is carried out."""
+        """Runs after a node has handled an input, but before the resulting sends and disk writes are performed."""
 
     def on_durable(self, host: SimulatedHost, batch: Sequence[Persist]) -> None:
         """Runs when these disk writes have become durable, before the messages that wait for them are sent."""
@@ -96,12 +96,13 @@ class NodeCodeError(Exception):
 
 
 class HostCoverageProbe(Protocol):
-    """Records the coverage of one host without affecting it. `harness/sim/coverage/` has the implementation.
+    """The callbacks that measure the test coverage of one simulated node. They must not affect the node.
 
-    For speed, the host calls `on_step` only if the node's term or role differs from the probe's, or if the probe has
-    set `wants_next_step`.
+    `harness/sim/coverage/` has the implementation.
     """
 
+    # `term` and `role` hold the node's Raft term and role as last seen. For speed, `on_step` is called only if one of
+    # them has changed, or if `wants_next_step` is set.
     term: int
     role: str
     wants_next_step: bool
@@ -114,7 +115,7 @@ class HostCoverageProbe(Protocol):
 
 
 class HostListener(Protocol):
-    """Receives the events that a host reports to its cluster."""
+    """The callbacks through which a simulated node reports events, such as a disk failure, to its cluster."""
 
     def on_protocol_event(self, host: SimulatedHost, kind: str, fields: dict[str, Any]) -> None:
         """Handles a protocol event that the node has emitted."""
@@ -146,20 +147,21 @@ class SimulatedFailpoint:
 
 
 class SimulatedHost:
-    """Holds the process and the machine of one node.
+    """Simulates the process and the machine of one node.
 
     Attributes:
         up: Whether the process exists. A paused process is up.
         builds: The builds that the node cycles through, one for each start.
-        epoch: A counter that rises when the process starts or dies. Scheduled events carry it, so that events for an
-            earlier process are ignored.
+        epoch: A counter that rises when the process starts or dies. Scheduled events carry it, so that events for a
+            dead process are ignored.
         start_count: How often the node has started on its current disk.
         pause_count: How many faults currently keep the process paused.
         cpu_time_ns: How long one iteration of the event loop takes. A slow-CPU fault raises it.
-        effects_until_crash: How many more effects the host carries out before it crashes; -1 if no crash is planned.
+        effects_until_crash: How many more actions, such as sends or disk writes, the node performs before a planned
+            crash. It is -1 if no crash is planned.
         has_bit_rot: Whether a fault has flipped a bit in the node's durable data.
-        persisted: The number of the last persist that the Raft core knows to be durable.
-        deferred_effects: The messages and responses that wait for the disk, by the number of their persist.
+        persisted: The sequence number of the last disk write that the node knows to be durable.
+        deferred_effects: Maps the sequence number of a disk write to the messages and responses that wait for it.
     """
 
     __slots__ = (
@@ -234,7 +236,7 @@ class SimulatedHost:
         self._clear_volatile_state()
 
     def _clear_volatile_state(self) -> None:
-        """Resets everything that the process keeps in memory outside its Raft core."""
+        """Resets the process's in-memory queues and timers. The Raft state is not touched."""
         self.persisted = 0
         self.pending_requests = PendingRequestTable(self.build.answers, self.build.limits.request_timeout)
         self.disk.clear_volatile_state()
@@ -244,8 +246,8 @@ class SimulatedHost:
         self.timer_local_ns = NEVER
         self.busy_until_ns = 0
         self.is_iteration_scheduled = False
-        # Whether anything besides Raft messages may be waiting, such as a timer or a client request. While this is
-        # False, the event loop saves time by looking only at the messages.
+        # Whether the node may have inputs other than Raft messages to handle, such as a timer or a client request.
+        # While this is False, the event loop saves time by looking only at the messages.
         self.has_other_inputs = True
 
     # --- Starting and stopping the process ---
@@ -281,7 +283,11 @@ class SimulatedHost:
         _run_loop_iteration(self, self.epoch)
 
     def end_process(self, *, power_cut: bool) -> None:
-        """Ends the process without touching its files. After a power cut, no kernel is left to close connections."""
+        """Ends the node's process, and leaves its files untouched.
+
+        Clients normally see their connections close. With `power_cut` they do not, because a machine without power
+        sends nothing.
+        """
         self.up = False
         self.pause_count = 0
         self.epoch += 1
@@ -401,7 +407,10 @@ def wake_event_loop(host: SimulatedHost) -> None:
 
 
 def resume_host(host: SimulatedHost) -> None:
-    """Ends one pause. After the last pause, the process handles all accumulated inputs and timers at once."""
+    """Resumes a paused process, unless another fault still keeps it paused.
+
+    The resumed process at once handles all inputs and timers that have piled up.
+    """
     host.pause_count -= 1
     if host.pause_count:
         return
@@ -412,7 +421,7 @@ def resume_host(host: SimulatedHost) -> None:
 
 
 def _run_loop_iteration(host: SimulatedHost, epoch: int) -> None:
-    """Passes all pending inputs to the Raft core, and carries out the resulting effects."""
+    """Passes all pending inputs to the node's Raft code, and performs the resulting sends and disk writes."""
     if epoch != host.epoch:
         return  # This iteration was scheduled for a process that has died since.
     host.is_iteration_scheduled = False
@@ -442,8 +451,8 @@ def _process_all_inputs(host: SimulatedHost, local_now_ns: int) -> None:
     The process may die in any of these steps. Its input queues are then empty, so the remaining steps do nothing.
     """
     host.has_other_inputs = False
-    # Look for expired requests only if the host's timer has just fired, because no deadline can have passed otherwise.
-    # Firing resets `timer_local_ns` to NEVER.
+    # Look for expired client requests only if the node's timer has just fired, because no request can have expired
+    # otherwise. `timer_local_ns` is NEVER after the timer has fired.
     if host.timer_local_ns == NEVER:
         _call_node_code(host, host.pending_requests.expire_requests, local_now_ns)
     if host.disk.last_durable_persist > host.persisted:
@@ -471,9 +480,9 @@ def _process_all_inputs(host: SimulatedHost, local_now_ns: int) -> None:
 
 
 def _run_raft_step(host: SimulatedHost, event: Event, local_now_ns: int) -> None:
-    """Passes one event to the Raft core, and performs the resulting sends and disk writes in order.
+    """Passes one event to the node's Raft code, and performs the resulting sends and disk writes in order.
 
-    A fault may crash the node between two of them.
+    A fault may crash the node after only some of these have been performed.
     """
     core, probe = host.core, host.probe
     effects = _call_node_code(host, step, core, event, local_now_ns)
@@ -565,7 +574,7 @@ def _start_disk_write(host: SimulatedHost) -> None:
 
 
 def _finish_disk_write(host: SimulatedHost, epoch: int) -> None:
-    """Completes a write. A paused process learns of it, and starts the next write, only when it resumes."""
+    """Completes a disk write. A paused process notices this, and starts its next write, only when it resumes."""
     if epoch != host.epoch:
         return
     batch = host.disk.finish_write()
@@ -583,9 +592,10 @@ def _finish_disk_write(host: SimulatedHost, epoch: int) -> None:
 
 
 def _try_fire_failpoint(host: SimulatedHost, reached_points: Sequence[str]) -> bool:
-    """Counts a visit to the armed failpoint, if it is in `reached_points`, and fires it after enough visits.
+    """Triggers the node's pending failpoint if the node has now reached it often enough.
 
-    Returns whether the failpoint has stopped the process.
+    `reached_points` names the places in the code that the node is passing. Returns whether the failpoint was triggered,
+    which pauses or stops the process.
     """
     failpoint = host.failpoint
     if failpoint is None or failpoint.point not in reached_points:
@@ -634,7 +644,10 @@ def reschedule_timer(host: SimulatedHost) -> None:
 
 
 def _fire_timer(host: SimulatedHost, timer_id: tuple[int, int]) -> None:
-    """Wakes the host, unless this timer belongs to an earlier process or was replaced by an earlier deadline."""
+    """Runs the node's event loop when its timer expires.
+
+    The timer is ignored if the process has died since it was set, or if another timer has replaced it.
+    """
     if timer_id == (host.epoch, host.timer_local_ns):
         host.timer_local_ns = NEVER
         wake_event_loop(host)

@@ -1,8 +1,9 @@
 """Holds the invariant checker's own copy of each node's state, disk and sent messages, and of all committed entries.
 
-The checks compare each step of a node against this shadow state. A log is represented by its chained digests
-(`raftnode/log.py`): two logs with the same digest at an index are equal up to that index, so comparing them takes only
-eight bytes.
+Each time a node has handled an input, the checks compare its real state with this copy (the "shadow state").
+
+Logs are compared by hash. The 8-byte hash (digest) at an index covers the whole log up to that index
+(`raftnode/log.py`). So two logs with the same hash at an index are equal up to there.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ StateFingerprint = tuple[int, int, object, int]
 
 
 class Cause(NamedTuple):
-    """Names the probable mistake behind a violation. `name` is stable, and `explanation` is for people."""
+    """The probable mistake behind a violation. `name` is a fixed identifier, and `explanation` is text for people."""
 
     name: str
     explanation: str
@@ -60,8 +61,8 @@ class ObservedHost(Protocol):
     id: str
     core: Core
     up: bool
-    # The number of the latest disk write that the node knows to be durable. The host has already sent all messages that
-    # were waiting for this write or an earlier one.
+    # The sequence number of the latest disk write that the node knows to be durable. A message is held back until the
+    # write that it depends on is durable. All messages that depend on writes up to this one have been sent.
     persisted: int
 
     @property
@@ -77,15 +78,15 @@ class NodeShadow:
     id: str
     core: Core
     log: Log
-    # A reference to the list of log hashes that the node itself maintains, so it changes whenever the node's log does.
-    # It starts at the index up to which the log has been compacted.
+    # The node's own list of log hashes. This is a reference and not a copy, so it changes with the node's log. The list
+    # omits the compacted part of the log.
     core_digests: Sequence[bytes]
     # Item i is the hash of the node's log up to index i. This includes writes that are not yet durable.
     digests: list[bytes] = field(default_factory=lambda: [EMPTY_LOG_DIGEST])
     up: bool = True
 
-    # The following fields are a copy of the node's Raft state after its previous step.
-    state_summary: tuple[object, ...] = ()  # One comparison with this tuple shows whether a step changed anything.
+    # The following fields are a copy of the node's Raft state after it handled its previous input.
+    state_summary: tuple[object, ...] = ()  # Holds the term, vote, role and more, to detect any change quickly.
     term: int = 0
     vote: str = ""
     role: str = FOLLOWER
@@ -104,18 +105,20 @@ class NodeShadow:
     durable_index: int = 0
     match_indexes: dict[str, int] = field(default_factory=dict)  # Only a leader has match indexes for its followers.
 
-    # The following fields describe the node's disk, as far as it has reported writes as durable. They survive crashes.
+    # The following fields are a copy of the durable data on the node's disk. They are kept when the node crashes.
     disk_digests: list[bytes] = field(default_factory=lambda: [EMPTY_LOG_DIGEST])
     disk_entries: list[Entry] = field(default_factory=list)
     disk_term: int = 0
     disk_vote: str = ""
 
-    # The following fields track the disk writes of the node's current process, which are numbered. `durable_persist` is
-    # the latest durable one. The three dicts map the number of each pending write to: the hashes of its entries, the
-    # index at which it truncates the log, and the time at which it was requested.
+    # Each disk write of the node's current process has a sequence number. This is the number of the latest durable
+    # write.
     durable_persist: int = 0
+    # Maps the sequence number of each unfinished disk write to the hashes of the log entries in that write.
     pending_writes: dict[int, Sequence[bytes]] = field(default_factory=dict)
+    # Maps the number of each unfinished write that truncates the log to the index of the truncation.
     pending_truncations: dict[int, int] = field(default_factory=dict)
+    # Maps the number of each unfinished write to the time at which the node requested it.
     persist_issued_ns: dict[int, int] = field(default_factory=dict)
 
     # The following fields record what the node has told other nodes. None of it may be missing after a restart.
@@ -135,10 +138,10 @@ class NodeShadow:
     timeout_now_terms: set[int] = field(default_factory=set)  # In these terms, the leader sent this node TimeoutNow.
 
     # The following fields track client requests by their ids, which are called tokens.
-    parked_tokens: set[int] = field(default_factory=set)  # These commands wait for the end of a leadership transfer.
+    parked_tokens: set[int] = field(default_factory=set)  # Ids of requests that wait for a leadership transfer to end.
     # Maps each linearizable read to the cluster's commit index at the time when the read arrived.
     pending_reads: dict[int, int] = field(default_factory=dict)
-    # Maps each command to (request, log index, term). The index is 0 if the command is not in the log.
+    # Maps the id of each unanswered write to (request, log index, term). The index is 0 if the write is not in the log.
     pending_commands: dict[int, tuple[Request, int, int]] = field(default_factory=dict)
 
     @property
@@ -177,20 +180,20 @@ def encode_state(state: State) -> bytes:
 
 @dataclass(slots=True)
 class ClusterShadow:
-    """Holds what the checker has observed of the whole cluster.
+    """Holds what the invariant checker has observed of the whole cluster.
 
     All lists are indexed by log index, and have a placeholder at index 0.
 
     Attributes:
         leaders: The leader of each term.
-        known_digests: Every digest that any log has ever had.
-        digest_by_position: The digest that was first seen for each (index, term).
+        known_digests: Every log hash that has been seen on any node.
+        digest_by_position: The log hash that was first seen for each (index, term).
         commit_terms: The term of the leader that committed each entry.
         entries: The committed entries.
-        commit_groups: The voter groups whose quorum stored the last committed entry when it was committed.
-        reference_state: A correct state machine that applies the committed entries once, for all nodes.
+        commit_groups: The voters of which a quorum stored the last committed entry. Joint consensus has two such sets.
+        reference_state: The checker's own correct state machine, with which the nodes' states are compared.
         reference_answers: The correct response to each committed entry.
-        reference_fingerprints: The fingerprint of the correct state after each committed entry.
+        reference_fingerprints: A short summary of the correct state after each committed entry.
         encoded_states: A cache of the correct states at the indexes of snapshots.
     """
 
@@ -216,7 +219,10 @@ class ClusterShadow:
         return len(self.committed_digests) - 1
 
     def record_new_commits(self, leader: NodeShadow) -> None:
-        """Adds the entries that this leader is the first to commit. All nodes must commit and apply the same ones."""
+        """Appends a leader's newly committed entries to the checker's committed log, and computes their results.
+
+        All other nodes must later commit and apply the same entries.
+        """
         core = leader.core
         for index in range(len(self.committed_digests), core.commit + 1):
             entry = core.log.entry(index)
@@ -233,7 +239,7 @@ class ClusterShadow:
         return self.encoded_states[index]
 
     def replay_entries(self, indexes: Iterable[int], max_sessions: int) -> bytes:
-        """Applies these committed entries to an empty state machine in the given order, and returns its encoding."""
+        """Applies these committed entries to an empty state machine in order, and returns the final state as bytes."""
         state = State()
         for index in indexes:
             apply(KEY_VALUE, state, self.entries[index], index, max_sessions)
@@ -270,9 +276,10 @@ class ClusterShadow:
 
 
 def raise_violation(rule: str, node: NodeShadow, predicate: str, cause: Cause = UNKNOWN_CAUSE) -> NoReturn:
-    """Raises InvariantViolation, with a message that joins the node's name, `predicate` and the cause's explanation.
+    """Raises InvariantViolation because `node` has broken the invariant named `rule`.
 
-    `predicate` says what the node did wrong, as in "commits index 7, which is on the disk of n1 only".
+    The message is the node's name followed by `predicate`, such as "commits index 7, which is on the disk of n1 only".
+    `cause` is an optional guess at the underlying bug, whose explanation is appended.
     """
     message = f"{node.id} {predicate}"
     if cause.explanation:

@@ -1,7 +1,7 @@
-"""Checks the safety properties of the Raft paper's figure 3, and durability, from scratch on all logs and disks.
+"""Checks Raft's safety properties (figure 3 of the paper) and durability from scratch, on all logs and disks.
 
-These checks are slow and simple, and serve as a cross-check of the incremental checks in `step_checks.py`. They share
-only the list of committed entries with those checks, and they compare the entries themselves instead of digests.
+These checks are slow but simple, so they can catch mistakes in the incremental checks of `step_checks.py`. To stay
+independent, they compare whole entries instead of hashes, and reuse only the list of committed entries.
 """
 
 from __future__ import annotations
@@ -52,10 +52,13 @@ def _check_election_safety(cluster: ClusterShadow, leaders: list[NodeShadow]) ->
 
 
 def _check_log_matching(nodes: list[NodeShadow], logs: LogsByNode) -> None:
-    """Checks that two logs, in memory or on disk, are equal up to any entry that has the same index and term."""
-    # Maps each (index, term) to the entry there, and to the term of the entry before it. Comparing these two values is
-    # enough. If two logs agree on them, they also share the previous (index, term), where the same comparison is made,
-    # and so on back to index 1.
+    """Checks that if two logs have an entry with the same index and term, they are equal up to that entry.
+
+    Both the logs in memory and the logs on disk are checked.
+    """
+    # For each (index, term), all logs must agree on the entry and on the term of the previous entry. This proves log
+    # matching by induction: logs that agree at one index also share the previous (index, term), and so on back to index
+    # 1.
     entries_by_position: dict[tuple[int, int], tuple[Entry, int]] = {}
     all_logs = [(node, log) for node in nodes for log in (logs.get(node.id, []), node.disk_entries)]
     checked_logs: list[list[Entry]] = []
@@ -140,7 +143,7 @@ def _check_commits_are_durable(cluster: ClusterShadow, nodes: list[NodeShadow]) 
 
 
 def _check_configuration_sequences(running_nodes: list[NodeShadow], logs: LogsByNode) -> None:
-    """Checks that the configurations in each log follow joint consensus, and that each node uses its last one."""
+    """Checks that each node uses the last configuration in its log, and that all changes follow joint consensus."""
     for node in running_nodes:
         start_index, latest = node.core.configurations[0]
         for entry in logs[node.id][start_index:]:
@@ -154,7 +157,10 @@ def _check_configuration_sequences(running_nodes: list[NodeShadow], logs: LogsBy
 
 
 def find_joint_consensus_error(previous: Configuration, following: Configuration) -> str | None:
-    """Returns why one configuration must not follow another in a log (thesis 4.3), or None if it may."""
+    """Checks that two consecutive configurations follow the rules of joint consensus (Raft thesis 4.3).
+
+    Returns a description of the error, or None if there is no error.
+    """
     if previous.old:
         if (following.voters, following.old) != (previous.voters, ()):
             return "does not complete the joint one before it"
