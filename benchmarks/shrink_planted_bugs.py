@@ -39,7 +39,7 @@ from splitbrain.harness.failures.export_scenario import (
 from splitbrain.harness.failures.replay import replay_on_real_cluster
 from splitbrain.harness.failures.replay_scenario_loader import load_replay_source
 from splitbrain.harness.failures.shrink_sim import ShrinkResult, shrink_simulated_run
-from splitbrain.harness.failures.sim_to_real import translate_faults
+from splitbrain.harness.failures.sim_to_real import convert_sim_faults_to_real_faults
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.sim.run import simulate
@@ -142,7 +142,7 @@ def export_reproducible_scenario(bug: str, cluster: str, keep: Path) -> ExportRe
     for seed in range(1, FALLBACK_SEEDS):
         generated = generate_scenario(chaos_plan_for_bug(bug, seed, "storm"))
         scenario = make_simulation_resemble_real_cluster(
-            generated, cluster, translate_faults(generated.faults, generated.plan.nodes).faults
+            generated, cluster, convert_sim_faults_to_real_faults(generated.faults, generated.plan.nodes).faults
         )
         run = simulate(scenario)
         if run.failure is not None:

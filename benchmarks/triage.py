@@ -20,7 +20,7 @@ from benchmarks.figures import ROOT, Figure, format_heading, format_table
 from splitbrain.harness.analysis.failure_signature import violation_signatures
 from splitbrain.harness.campaigns.aggregate_results import cluster_failures_by_cause
 from splitbrain.harness.campaigns.config import read_campaign
-from splitbrain.harness.campaigns.jobs import count_failure_signatures_under_other_timings
+from splitbrain.harness.campaigns.jobs import count_failures_across_timing_seeds
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.outcome import Outcome
@@ -83,7 +83,7 @@ def collect_failure_signatures(build: str) -> list[SignatureCounts]:
         run = simulate(scenario)
         if run.outcome == Outcome.VIOLATION:
             signature_counts.append(
-                count_failure_signatures_under_other_timings(scenario, violation_signatures(run.analysis.findings)[0])
+                count_failures_across_timing_seeds(scenario, violation_signatures(run.analysis.findings)[0])
             )
     return signature_counts
 

@@ -158,7 +158,7 @@ def iter_exhaustive_linearizability_searches(
     yield "sweep", lambda: search.run_sweep(meter, 1 << 24)
 
 
-def iter_algorithms_that_prove_violations(problem: Problem, meter: BudgetMeter) -> Algorithms:
+def iter_fast_nonlinearizability_checks(problem: Problem, meter: BudgetMeter) -> Algorithms:
     """Yields the algorithms that can quickly find a violation in a short history."""
     yield from _iter_data_type_algorithms(problem, meter)
     if len(problem) <= _MAX_OPS_FOR_DIRECT_SWEEP:
@@ -217,7 +217,7 @@ def can_prove_invalid(model: Model, operations: Sequence[Op], meter: BudgetMeter
         problem = build_linearizability_problem(model, operations, meter)
     except OutOfBudgetError:
         return False
-    return isinstance(run_algorithms(iter_algorithms_that_prove_violations(problem, meter), meter).outcome, Invalid)
+    return isinstance(run_algorithms(iter_fast_nonlinearizability_checks(problem, meter), meter).outcome, Invalid)
 
 
 def check_object_linearizability(

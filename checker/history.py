@@ -658,7 +658,7 @@ def rename_columns_clashing_with_event_fields(extra: Mapping[str, Any]) -> dict[
     return fields
 
 
-def split_completion_value(kind: str, argument: Any, returned: Any) -> tuple[Any, dict[str, Any] | None]:
+def parse_completion_value_as_result(kind: str, argument: Any, returned: Any) -> tuple[Any, dict[str, Any] | None]:
     """Converts the `value` of a completion event to the pair (`Op.result`, `Op.result_fields`).
 
     - If the operation succeeded, the value becomes the result.
@@ -681,7 +681,7 @@ def _make_operation(
 ) -> Op:
     """Creates an operation from an invocation and its completion. `completion` is empty if there was none."""
     request = invocation.event
-    result, result_fields = split_completion_value(op_type, request.get("value"), completion.get("value"))
+    result, result_fields = parse_completion_value_as_result(op_type, request.get("value"), completion.get("value"))
     extra = extract_extra_fields(completion)
     if extra is not None:
         result_fields = extra | (result_fields or {})

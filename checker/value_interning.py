@@ -107,7 +107,7 @@ def _thaw_map_key(key: Hashable) -> Any:
     return thaw(key)
 
 
-def format_value_as_untyped_text(frozen_value: Hashable) -> str:
+def stringify_value_ignoring_type(frozen_value: Hashable) -> str:
     """Returns the text of a frozen value regardless of its type: 1, 1.0 and "1" all give "1", and :x gives "x"."""
     if isinstance(frozen_value, Truth):
         return frozen_value.value
@@ -128,7 +128,7 @@ def short_repr(value: Any) -> str:
     return truncate_text(repr(value))
 
 
-def convert_json_names_to_history_keys(mapping: Mapping[Any, Any], keys: Collection[Hashable]) -> dict[Any, Any]:
+def restore_key_types_of_json_object(mapping: Mapping[Any, Any], keys: Collection[Hashable]) -> dict[Any, Any]:
     """Returns a copy of a JSON object in which each name is replaced by the matching key of a history.
 
     JSON names are always strings, so `{"1": 5}` may mean the integer key 1. A name that is not in `keys` is replaced if
@@ -136,10 +136,10 @@ def convert_json_names_to_history_keys(mapping: Mapping[Any, Any], keys: Collect
     """
     keys_by_text: dict[str, list[Hashable]] = {}
     for key in keys:
-        keys_by_text.setdefault(format_value_as_untyped_text(key), []).append(key)
+        keys_by_text.setdefault(stringify_value_ignoring_type(key), []).append(key)
     matched = {}
     for name, value in mapping.items():
-        candidates = keys_by_text.get(format_value_as_untyped_text(freeze(name)), [])
+        candidates = keys_by_text.get(stringify_value_ignoring_type(freeze(name)), [])
         if len(candidates) == 1 and freeze(name) not in keys:
             matched[candidates[0]] = value
         else:

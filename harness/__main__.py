@@ -24,7 +24,7 @@ from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.run_dir import DISK_FULL_ERRNOS, ResultsWriteError
 from splitbrain.harness.util import signals
 from splitbrain.harness.util.errors import UsageError, require_known_name
-from splitbrain.harness.util.files import path_to_text
+from splitbrain.harness.util.files import format_path_as_text
 from splitbrain.harness.util.program_name import PROGRAM, PROGRAM_NAME, VERSION
 from splitbrain.harness.util.progress import EscapingFormatter
 from splitbrain.harness.util.text import escape_for_terminal
@@ -134,7 +134,7 @@ def _report_unexpected_error(error: Exception, arguments: list[str]) -> int:
     if isinstance(error, OSError) and error.errno in DISK_FULL_ERRNOS:
         _print_error(f"the disk is full: {error}")
         return EXIT_INFRASTRUCTURE
-    non_utf8_arguments = [argument for argument in arguments if path_to_text(argument) != argument]
+    non_utf8_arguments = [argument for argument in arguments if format_path_as_text(argument) != argument]
     if isinstance(error, UnicodeEncodeError) and non_utf8_arguments:
         _print_error(f"paths and names must be text in UTF-8, not {os.fsencode(non_utf8_arguments[0])!r}")
         return EXIT_USAGE

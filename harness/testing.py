@@ -24,9 +24,9 @@ from splitbrain.harness.cluster import ClusterError, ClusterReport, Completion, 
 from splitbrain.harness.clusters.pytest_node_control import NodeControl, ObservedNode
 from splitbrain.harness.clusters.real_cluster import RealCluster
 from splitbrain.harness.config.custom_fault_names import validate_custom_fault_names
-from splitbrain.harness.config.named_fault import build_named_fault
+from splitbrain.harness.config.named_fault import build_fault_from_name
 from splitbrain.harness.config.node_counts import map_roles_to_counts, parse_node_counts, require_counts_fit_roles
-from splitbrain.harness.config.plan import Plan, with_workloads
+from splitbrain.harness.config.plan import Plan, copy_plan_with_workloads
 from splitbrain.harness.config.plan_validation import validate_node_count
 from splitbrain.harness.driver.loop import FIRST_LEADER_TIMEOUT_SECONDS
 from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY
@@ -37,8 +37,8 @@ from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
 from splitbrain.harness.faults.compound.run_on_real_nodes import DISK_FAULT_TYPES
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.nodes.extract_node_errors import summarize_node_output
-from splitbrain.harness.runner.cluster_lifecycle import CLUSTER_OPENERS, choose_cluster_opener
-from splitbrain.harness.topology import number_nodes
+from splitbrain.harness.runner.cluster_lifecycle import CLUSTER_OPENERS, choose_cluster_start_function
+from splitbrain.harness.topology import generate_node_names
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.text import escape_for_terminal, join_with_and
 from splitbrain.harness.util.units import MILLISECOND, SECOND
@@ -302,7 +302,7 @@ class ClusterUnderTest:
         Raises `UsageError` for an invalid name, and `ClusterError` if this cluster does not support the fault.
         """
         number, custom_faults = next(self._sequence_numbers), self._cluster.adapter.capabilities.custom_faults
-        fault = build_named_fault(name, self._cluster.topology, number, 0, OPEN_END_NS, custom_faults)
+        fault = build_fault_from_name(name, self._cluster.topology, number, 0, OPEN_END_NS, custom_faults)
         if unsupported := self._cluster.check_fault_support(fault.family):
             raise ClusterError(f"{fault.family} faults do not work here: {unsupported.reason}")
         # Some faults, such as power cuts, work by intercepting the nodes' file system calls. The test must have asked
@@ -462,8 +462,8 @@ def _load_workload(name_or_file: str) -> str:
     """Returns the workload's name for NAME, FILE.py or FILE.py:NAME, after loading the file. Raises `UsageError`."""
     file, separator, name = name_or_file.partition(".py:")
     if separator:
-        return require_known_name("workload", name, with_workloads(Plan(), [f"{file}.py"]).workloads)
-    names = with_workloads(Plan(), [name_or_file]).workloads
+        return require_known_name("workload", name, copy_plan_with_workloads(Plan(), [f"{file}.py"]).workloads)
+    names = copy_plan_with_workloads(Plan(), [name_or_file]).workloads
     if len(names) > 1:
         example = f"{Path(name_or_file).name}:{names[0]}"
         raise UsageError(f"{name_or_file} has the workloads {join_with_and(names)}: choose one, as in {example}")
@@ -506,8 +506,8 @@ def open_test_cluster(mark_arguments: dict[str, Any], folder: Path, recorder: Re
         )
         require_counts_fit_roles(node_counts, adapter.capabilities.roles, "nodes")
         validate_custom_fault_names(mark.system, adapter.capabilities.custom_faults, ())
-        topology = adapter.capabilities.describe_topology(number_nodes(node_count))
-        real_cluster = choose_cluster_opener(mark.cluster, adapter)(
+        topology = adapter.capabilities.describe_topology(generate_node_names(node_count))
+        real_cluster = choose_cluster_start_function(mark.cluster, adapter)(
             node_ids=topology.node_ids,
             adapter=adapter.with_settings(workloads=[workload]),
             folder=folder,

@@ -78,7 +78,7 @@ class Topology(msgspec.Struct, frozen=True):
         return next(role for role in self.roles if node in role.nodes)
 
 
-def number_nodes(count: int) -> tuple[str, ...]:
+def generate_node_names(count: int) -> tuple[str, ...]:
     """Returns the names of the nodes of a store without roles."""
     return tuple(f"n{number}" for number in range(1, count + 1))
 

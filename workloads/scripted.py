@@ -36,7 +36,7 @@ class PlannedOp(msgspec.Struct, frozen=True):
     attempt_ms: int = 0
 
 
-def planned_ops_from_events(events: Iterable[Mapping[str, Any]]) -> tuple[PlannedOp, ...]:
+def extract_operations_to_replay(events: Iterable[Mapping[str, Any]]) -> tuple[PlannedOp, ...]:
     """Extracts the operations of a recorded history, so that they can be replayed.
 
     The final reads of the run are left out, because the replay generates its own.

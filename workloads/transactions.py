@@ -66,7 +66,7 @@ def list_keys_in_long_fork_groups(groups: Iterable[str]) -> list[str]:
     return [f"{group}-{number}" for group in groups for number in range(KEYS_PER_FORK_GROUP)]
 
 
-def get_key_pair_for_group(group: str) -> tuple[str, str]:
+def make_key_names_for_two_key_txn(group: str) -> tuple[str, str]:
     """Returns the two keys that a transaction of the `multi` workload uses, such as "m3-a" and "m3-b" for "m3"."""
     return f"{group}-a", f"{group}-b"
 
@@ -124,7 +124,7 @@ class GroupGenerator(KeyedGenerator):
         super().__init__(seed, "multi", "m", ACTIVE_PAIRS, USES_PER_PAIR)
 
     def next_op(self, now: int, free: int) -> Op | None:
-        keys = get_key_pair_for_group(self._next_key())
+        keys = make_key_names_for_two_key_txn(self._next_key())
         step_count = self._draw.randint(1, MAX_STEPS)
         steps: list[Step] = []
         for key in self._draw.choices(keys, k=step_count):
@@ -178,6 +178,6 @@ MULTI = replace(
     ),
     make=GroupGenerator,
     closing=lambda transactions: [
-        build_read_micro_ops(get_key_pair_for_group(group)) for group in list_key_groups_used(transactions)
+        build_read_micro_ops(make_key_names_for_two_key_txn(group)) for group in list_key_groups_used(transactions)
     ],
 )

@@ -51,7 +51,7 @@ from .first_failure import FirstFailure, build_first_failure_record, find_first_
 from .minimal_counterexample import MinimalCore
 from .model_cache import make_caching_model
 from .register_value_lifetimes import collect_value_lifetimes
-from .user_model_counterexample import search_for_core_of_user_model
+from .user_model_counterexample import minimize_user_model_counterexample
 from .violation_diagnosis import Diagnosis
 from .violation_message import FailureAnalysis, compose_violation_message, find_original_operations
 
@@ -178,7 +178,7 @@ def _explain_worst_object(
     verdict.key = key
     verdict.first_impossible = location.impossible.as_dict()
     # This provisional explanation remains if the budget runs out in the following steps.
-    headline = response_formatting.format_explanation_first_clause(model, location.impossible)
+    headline = response_formatting.describe_operation_and_its_result(model, location.impossible)
     verdict.explanation = f"{headline}, but no order of the operations explains that."
 
     if location.encoded_failure is not None:
@@ -300,7 +300,7 @@ def _explain_from_all_operations(
 def _search_for_core(model: Model, failure: FirstFailure, meter: BudgetMeter) -> MinimalCore | None:
     if is_builtin_model(model):
         return minimal_counterexample.search_for_minimal_counterexample(model, failure, meter)
-    return search_for_core_of_user_model(model, failure, meter)
+    return minimize_user_model_counterexample(model, failure, meter)
 
 
 def _diagnose_without_search(model: Model, failure: FirstFailure, all_ops: Sequence[Op]) -> Diagnosis | None:
@@ -331,7 +331,7 @@ def _core_from_evidence(model: Model, failure: FirstFailure, meter: BudgetMeter)
     # those writes needs `Model.effect` to say what every operation reads and writes.
     if not failure.evidence or any(model.effect(op) is None for op in failure.prefix):
         return None
-    candidates = minimal_counterexample.add_source_writes_to_evidence(model, failure, failure.evidence)
+    candidates = minimal_counterexample.add_writes_observed_by_reads(model, failure, failure.evidence)
     if len(candidates) > _MAX_EVIDENCE_OPS:
         return None
     return minimal_counterexample.shrink_to_minimal_counterexample(model, failure, candidates, meter)

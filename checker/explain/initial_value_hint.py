@@ -30,7 +30,7 @@ from ..value_interning import thaw
 from ..verdict import Valid
 from . import text_formatting
 from .first_failure import FirstFailure
-from .register_value_lifetimes import get_produced_state
+from .register_value_lifetimes import get_value_written_by_operation
 
 _MAX_OBJECTS = 16
 """If more objects are invalid, only this many of the smallest are checked with the other initial value."""
@@ -148,7 +148,7 @@ def _guess_initial_values(model: Model, failure: FirstFailure, invalid: _OpsByKe
 
 def _has_producer(model: Model, operations: Sequence[Op], state: State) -> bool:
     effects = (model.effect(op) for op in operations if op.type != FAIL)
-    return any(effect is not None and get_produced_state(effect) == state for effect in effects)
+    return any(effect is not None and get_value_written_by_operation(effect) == state for effect in effects)
 
 
 def _guess_initial_contents(model: Model, impossible: Op, prefix: Sequence[Op]) -> Iterator[Any]:

@@ -39,7 +39,7 @@ from .first_failure import (
     find_last_return_position,
     truncate_history_at,
 )
-from .register_value_lifetimes import BEFORE_ALL, get_produced_state
+from .register_value_lifetimes import BEFORE_ALL, get_value_written_by_operation
 from .register_violations import would_have_written_state
 
 _MAX_SWEEP_WIDTH = 1 << 12
@@ -94,7 +94,7 @@ class EncodedObject:
         if len(producers):
             effect = self.model.effect(self.get_operation(int(producers[0])))
             assert effect is not None
-            return get_produced_state(effect)
+            return get_value_written_by_operation(effect)
         observers = np.flatnonzero(self.encoded.requires == state_index)
         effect = self.model.effect(self.get_operation(int(observers[0])))
         assert effect is not None

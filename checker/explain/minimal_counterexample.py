@@ -33,7 +33,7 @@ from ..models.registers import Register
 from . import list_violations
 from .brute_force_search import is_linearizable_by_brute_force
 from .first_failure import FirstFailure, make_op_indeterminate
-from .register_value_lifetimes import collect_value_lifetimes, get_produced_state
+from .register_value_lifetimes import collect_value_lifetimes, get_value_written_by_operation
 
 _STEPS_PER_TRIAL = 2_000
 """The budget for checking one candidate. If that leaves it undecided, the operations in question stay in the core."""
@@ -112,7 +112,7 @@ def shrink_to_minimal_counterexample(
     )
 
 
-def add_source_writes_to_evidence(model: Model, failure: FirstFailure, evidence: Sequence[Op]) -> list[Op]:
+def add_writes_observed_by_reads(model: Model, failure: FirstFailure, evidence: Sequence[Op]) -> list[Op]:
     """Returns the operations in `evidence`, plus the writes of the values that they read, transitively.
 
     A checking algorithm may leave these writes out of its evidence, but a counterexample must be self-contained.
@@ -300,7 +300,7 @@ def _drop_unobservable_operations(model: Model, operations: Sequence[Op]) -> lis
     return [
         op
         for op in operations
-        if op.returned is not None or get_produced_state(lifetimes.effects[op.invoked]) in required
+        if op.returned is not None or get_value_written_by_operation(lifetimes.effects[op.invoked]) in required
     ]
 
 
@@ -324,6 +324,6 @@ def _weaken_ops_with_external_writers(model: Model, failure: FirstFailure, opera
         is_exempt = op.returned is None or op.invoked == failure.impossible.invoked
         if effect is None or is_exempt or not has_only_outside_source(effect.requires):
             weakened.append(op)
-        elif isinstance(model, Register) and get_produced_state(effect) is not NOTHING:
+        elif isinstance(model, Register) and get_value_written_by_operation(effect) is not NOTHING:
             weakened.append(msgspec.structs.replace(op, f="write", value=op.value[1], type=OK))
     return weakened

@@ -56,7 +56,7 @@ class ValueLifetimes(NamedTuple):
     def is_replacement(self, op: Op) -> bool:
         """Checks whether the operation requires one value and produces another, as a successful cas does."""
         effect = self.effects.get(op.invoked)
-        return effect is not None and effect.requires is not NOTHING and get_produced_state(effect) is not NOTHING
+        return effect is not None and effect.requires is not NOTHING and get_value_written_by_operation(effect) is not NOTHING
 
     def required_states(self) -> set[State]:
         """Returns the values that the register may need to hold to explain the completed operations.
@@ -89,7 +89,7 @@ def collect_value_lifetimes(model: Model, operations: Iterable[Op]) -> ValueLife
             is_assignment_form = False
             continue
         effects[op.invoked] = effect
-        produced = get_produced_state(effect)
+        produced = get_value_written_by_operation(effect)
         if produced is not NOTHING and op.type != FAIL:
             by_state.setdefault(produced, ValueLifetime([], [])).producers.append(op)
         if effect.requires is not NOTHING and op.returned is not None:
@@ -97,7 +97,7 @@ def collect_value_lifetimes(model: Model, operations: Iterable[Op]) -> ValueLife
     return ValueLifetimes(model, by_state, effects, is_assignment_form)
 
 
-def get_produced_state(effect: Effect) -> State:
+def get_value_written_by_operation(effect: Effect) -> State:
     """Returns the state that an operation produces, or NOTHING if the operation leaves the state unchanged."""
     if effect.produces == effect.requires:
         return NOTHING
@@ -187,7 +187,7 @@ def _build_block(lifetimes: ValueLifetimes, replaced_by: dict[State, Op], state:
         producer = replaced_by.get(state)
         if producer is None:
             break
-        state = get_produced_state(lifetimes.effects[producer.invoked])
+        state = get_value_written_by_operation(lifetimes.effects[producer.invoked])
 
     first_later_return = NEVER
     for value, first_return in reversed(chain):
@@ -213,7 +213,7 @@ def find_legal_read_values(
     unobserved = _group_unobserved_updates(lifetimes)
     # A read can always return the value of a write whose outcome is unknown, if nobody has seen that value yet. The
     # read returns after all other events, so the write can take effect just before it. BEFORE_ALL marks these values.
-    extra_values = {get_produced_state(lifetimes.effects[op.invoked]): BEFORE_ALL for op in unobserved.get(NOTHING, ())}
+    extra_values = {get_value_written_by_operation(lifetimes.effects[op.invoked]): BEFORE_ALL for op in unobserved.get(NOTHING, ())}
     # A write and the operations that depend on it form a block. Some blocks must start before the read, because one of
     # their operations returned before `invoke_position`. `horizon` is the latest invocation in those blocks.
     horizon = max(
@@ -283,7 +283,7 @@ def _find_values_reachable_by_cas(
     while stack:
         state, position = stack.pop()
         for op in unobserved.get(state, ()):
-            next_state = get_produced_state(lifetimes.effects[op.invoked])
+            next_state = get_value_written_by_operation(lifetimes.effects[op.invoked])
             next_position = max(position, op.invoked)
             if next_position < earliest.get(next_state, NEVER):
                 earliest[next_state] = next_position

@@ -12,7 +12,7 @@ from ..value_interning import thaw
 from . import text_formatting
 
 
-def format_explanation_first_clause(model: Model, op: Op) -> str:
+def describe_operation_and_its_result(model: Model, op: Op) -> str:
     """Returns the start of an explanation, such as "Add 1 by process 2 of key x returned 5 at event 7"."""
     response = _describe_response(model, op)
     if response is None:

@@ -27,7 +27,7 @@ _MAX_SAMPLES = 64
 _STEPS_PER_TRIAL = 2_000
 
 
-def search_for_core_of_user_model(model: Model, failure: FirstFailure, meter: BudgetMeter) -> MinimalCore | None:
+def minimize_user_model_counterexample(model: Model, failure: FirstFailure, meter: BudgetMeter) -> MinimalCore | None:
     """Returns a minimal counterexample for a user-defined model, or None if none is found within the budget."""
     is_read = _infer_reads(model, failure)
     core = search_for_minimal_counterexample(model, failure, meter, is_read)

@@ -43,7 +43,7 @@ def compose_violation_message(model: Model, impossible_op: Op, analysis: Failure
     """Returns one or two sentences that explain why the operation is impossible."""
     possible = analysis.possible
     reason = analysis.diagnosis.reason
-    headline = response_formatting.format_explanation_first_clause(model, impossible_op)
+    headline = response_formatting.describe_operation_and_its_result(model, impossible_op)
     anomaly = rules.NAMED.get(analysis.diagnosis.rule)
     if anomaly and reason:
         if not isinstance(model, Register) or not possible.states or _could_observe(model, possible, impossible_op):

@@ -155,7 +155,7 @@ def assign_elements_to_indeterminate_removals(
     return Matching([assigned.get(element.put, element) for element in matching.elements], matching.empty_takes, [])
 
 
-def find_times_for_empty_removals(problem: Problem, matching: Matching) -> dict[int, int] | Invalid:
+def linearize_removals_that_found_empty(problem: Problem, matching: Matching) -> dict[int, int] | Invalid:
     """Chooses a linearization point for each dequeue or pop that found the container empty.
 
     The point is the first moment during that operation at which the container could be empty. Returns Invalid if there
@@ -167,7 +167,7 @@ def find_times_for_empty_removals(problem: Problem, matching: Matching) -> dict[
         invoked, returned = problem.invoked[take], problem.returned[take]
         gap = spans.first_free_gap(invoked, returned)
         if gap is None:
-            covering_elements = find_elements_covering_interval(matching.elements, invoked, returned)
+            covering_elements = find_elements_keeping_queue_nonempty(matching.elements, invoked, returned)
             return Invalid(problem.operations_at([*list_operation_indices_of_elements(covering_elements), take]))
         gaps[take] = gap
     return gaps
@@ -203,7 +203,7 @@ def sort_elements_by_presence_start(elements: Iterable[Element]) -> list[Element
     return sorted(with_span, key=lambda element: element.put_end)
 
 
-def find_elements_covering_interval(elements: Sequence[Element], start: int, end: int) -> list[Element]:
+def find_elements_keeping_queue_nonempty(elements: Sequence[Element], start: int, end: int) -> list[Element]:
     """Returns a smallest set of elements that proves that the queue or stack was never empty from `start` to `end`.
 
     The caller must already know that some element is present at every moment of this period.

@@ -26,7 +26,7 @@ from .insert_remove_matching import (
     Element,
     Matching,
     assign_elements_to_indeterminate_removals,
-    find_times_for_empty_removals,
+    linearize_removals_that_found_empty,
     list_operation_indices_of_elements,
     match_removals_with_insertions,
 )
@@ -90,7 +90,7 @@ def _find_dequeue_deadlines(problem: Problem, matching: Matching) -> dict[int, i
 
 def _linearize_queue_operations(problem: Problem, matching: Matching) -> Valid | Invalid:
     """Builds a linearization of a FIFO queue's history, or returns Invalid with the operations that conflict."""
-    empty_take_gaps = find_times_for_empty_removals(problem, matching)
+    empty_take_gaps = linearize_removals_that_found_empty(problem, matching)
     if isinstance(empty_take_gaps, Invalid):
         return empty_take_gaps
     # Split the elements at each moment at which a dequeue found the queue empty. No element is certainly in the queue
@@ -177,7 +177,7 @@ def check_unordered_queue_history(problem: Problem) -> Outcome:
     matching = match_removals_with_insertions(problem, problem.model)
     if not isinstance(matching, Matching):
         return matching
-    empty_take_gaps = find_times_for_empty_removals(problem, matching)
+    empty_take_gaps = linearize_removals_that_found_empty(problem, matching)
     if isinstance(empty_take_gaps, Invalid):
         # A dequeue found the queue empty, although some element seems to have been in it. A timed-out dequeue may have
         # removed that element. This function cannot tell, so it gives up and a slower search decides.

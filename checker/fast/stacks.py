@@ -32,8 +32,8 @@ from .insert_remove_matching import (
     Element,
     Matching,
     assign_elements_to_indeterminate_removals,
-    find_elements_covering_interval,
-    find_times_for_empty_removals,
+    find_elements_keeping_queue_nonempty,
+    linearize_removals_that_found_empty,
     list_operation_indices_of_elements,
     match_removals_with_insertions,
     sort_elements_by_presence_start,
@@ -102,7 +102,7 @@ def _linearize_stack_operations(problem: Problem, matching: Matching) -> Valid |
     # First choose a time for each pop that found the stack empty. It must be a moment during that pop at which no
     # element is certainly on the stack. Any such moment works, because the history can be split there (see
     # `_split_into_components`).
-    empty_take_gaps = find_times_for_empty_removals(problem, matching)
+    empty_take_gaps = linearize_removals_that_found_empty(problem, matching)
     if isinstance(empty_take_gaps, Invalid):
         return empty_take_gaps
     stack_ops = _order_elements_lifo(sort_elements_by_presence_start(matching.elements))
@@ -214,7 +214,7 @@ def _find_lifo_counterexample(elements: list[Element]) -> tuple[Element, ...]:
             bottom = _find_bottom_element(component)
             if bottom is None:
                 end = max(element.take_start for element in component)
-                return tuple(find_elements_covering_interval(component, component[0].put_end, end))
+                return tuple(find_elements_keeping_queue_nonempty(component, component[0].put_end, end))
             return _find_lifo_counterexample([element for element in component if element is not bottom])
         if not _order_few_elements_lifo(component, []):
             return _find_lifo_counterexample(component)

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from ..history import FAIL, INFO, OK, ColumnarOperations, History, Op, split_completion_value
+from ..history import FAIL, INFO, OK, ColumnarOperations, History, Op, parse_completion_value_as_result
 from ..models.http_status_outcomes import NOT_FOUND, REFUSALS, http_status_to_outcome, status_code
 from .input_limits import iter_with_budget_checks
 from .tabular.cell_parsing import is_failure_word, normalize_cell
@@ -164,7 +164,7 @@ def _without_field(fields: Mapping[str, Any] | None, name: str) -> dict[str, Any
 
 
 def _with_outcome(op: Op, outcome: str) -> Op:
-    result, returned_value = split_completion_value(outcome, op.value, op.result)
+    result, returned_value = parse_completion_value_as_result(outcome, op.value, op.result)
     result_fields = {**(op.result_fields or {}), **(returned_value or {})} or None
     if outcome == INFO:
         op = msgspec.structs.replace(op, returned=None)

@@ -243,9 +243,9 @@ def _read_event_format(source: Source, file_format: Format, *, allow_torn_tail: 
         with suppress(FastPathError, RecursionError):
             return _ensure_nanoseconds(file_format.read_fast(source), source)
     try:
-        return read_history_slow_path(source, file_format, allow_torn_tail=allow_torn_tail)
+        return read_history_with_general_parser(source, file_format, allow_torn_tail=allow_torn_tail)
     except timestamps.LateFractionError:
-        return read_history_slow_path(source, file_format, allow_torn_tail=allow_torn_tail, lookahead=None)
+        return read_history_with_general_parser(source, file_format, allow_torn_tail=allow_torn_tail, lookahead=None)
 
 
 def _detect_field_aliases(source: Source, file_format: Format) -> bool:
@@ -274,7 +274,7 @@ def _read_head_events(source: Source, file_format: Format) -> list[dict[str, Any
     return events
 
 
-def read_history_slow_path(
+def read_history_with_general_parser(
     source: Source,
     file_format: Format,
     *,

@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from ..history import EVENT_FIELDS, INFO, OK, TYPES, History, HistoryError, Op, split_completion_value
+from ..history import EVENT_FIELDS, INFO, OK, TYPES, History, HistoryError, Op, parse_completion_value_as_result
 from ..history_columns import EXTRA_FIELDS, NEVER, OPTIONAL_FIELDS
 from ..value_interning import freeze, thaw
 from .apply_http_status_fields import set_outcomes_from_http_statuses
@@ -146,7 +146,7 @@ def _row_to_operation(row: dict[str, Any], line: int) -> Op:
     if fields.get("type") == OK and is_never_returned_sentinel(fields.get("return_time")):
         fields["type"] = INFO
         del fields["return_time"]
-        fields["result"], fields["result_fields"] = split_completion_value(
+        fields["result"], fields["result_fields"] = parse_completion_value_as_result(
             INFO, fields.get("value"), fields.get("result")
         )
     for name in ("process", *INTEGER_COLUMNS):

@@ -47,7 +47,7 @@ class Interpretation(NamedTuple):
     relaxed: Interpretation | None = None
 
 
-def make_ignored_results_record(name: str, operations: Iterable[Op]) -> list[Ignored]:
+def summarize_unchecked_results(name: str, operations: Iterable[Op]) -> list[Ignored]:
     """Builds the note in the verdict that tells the user that the results of these operations were not checked.
 
     Returns a list with that one note, or an empty list if there are no operations.

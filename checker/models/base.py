@@ -302,7 +302,7 @@ def _select_suspect_operations(history: History, model: Model) -> Iterable[Op]:
     columns = history.columns
     is_suspect = np.array([name not in model.functions for name in columns.names], np.bool_)[columns.f]
     if type(model).refuses is not Model.refuses:
-        if not is_optimized_override_safe_to_use(type(model), "doubtful", {"refuses"}):
+        if not is_method_override_up_to_date(type(model), "doubtful", {"refuses"}):
             return history
         may_be_rejected = model.doubtful(columns)
         if may_be_rejected is None:
@@ -311,7 +311,7 @@ def _select_suspect_operations(history: History, model: Model) -> Iterable[Op]:
     return (operations[row] for row in np.flatnonzero(is_suspect).tolist())
 
 
-def is_optimized_override_safe_to_use(model: type[Model], method_name: str, dependencies: set[str]) -> bool:
+def is_method_override_up_to_date(model: type[Model], method_name: str, dependencies: set[str]) -> bool:
     """Returns whether the model has an up-to-date version of the optional fast method `method_name`.
 
     A fast method repeats the logic of slower methods, which are named in `dependencies`. If a subclass overrides one of

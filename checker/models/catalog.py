@@ -27,7 +27,7 @@ from .string_key_value import KeyValueStrings
 from .transactions import ListAppend, RegisterTransactions, Transactions
 from .unique_ids_and_echo import Echo, UniqueIds
 from .unknown_initial_value import UnknownInitModel
-from .update_result_inference import list_meaning_option_choices
+from .update_result_inference import list_cli_choices_for_update_results
 from .versioned_key_value import MEANING_NAMES, Versioned, is_version_field_possibly_metadata
 from .watch import Watch
 from .work_queues import UnorderedWorkQueue, WorkQueue
@@ -104,7 +104,7 @@ def make_model(name: str, init: Any = None, **options: Any) -> Model:
 
 
 def _parse_meaning_option(text: str, model: Model) -> dict[str, str]:
-    allowed = MEANING_NAMES if isinstance(model, Versioned) else list_meaning_option_choices(model)
+    allowed = MEANING_NAMES if isinstance(model, Versioned) else list_cli_choices_for_update_results(model)
     meanings = {}
     for choice in text.split(","):
         subject, _, meaning = choice.strip().partition("=")

@@ -10,7 +10,7 @@ import msgspec
 from ..budget import BudgetMeter
 from ..history import FAIL, OK, History, Op, freeze
 from ..report_ignored_input import Ignored
-from .ambiguous_history_interpretation import make_ignored_results_record
+from .ambiguous_history_interpretation import summarize_unchecked_results
 from .base import Model, State
 from .update_result_meanings import parse_success_flag
 from .user_model_validation import make_smoke_test_budget_meter, strip_undeclared_fields
@@ -26,10 +26,10 @@ def find_unused_results(history: History, model: Model, meter: BudgetMeter) -> l
         return []
     ignored = []
     for f in sorted(_functions_that_ignore_results(history, model, meter)):
-        ignored += make_ignored_results_record(f, (op for op in history if op.f == f and _has_result(op)))
+        ignored += summarize_unchecked_results(f, (op for op in history if op.f == f and _has_result(op)))
     if type(model).observes is Model.observes:
         failures = (op for op in history if op.type == FAIL and not op.workload)
-        ignored += make_ignored_results_record("failed operations, because the model has no observes()", failures)
+        ignored += summarize_unchecked_results("failed operations, because the model has no observes()", failures)
     return ignored
 
 

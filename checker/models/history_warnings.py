@@ -10,7 +10,7 @@ import numpy as np
 
 from ..history import FAIL, INFO, OK, ColumnarOperations, History, Op
 from ..history_columns import OK_CODE
-from ..value_interning import format_value_as_untyped_text, freeze, thaw
+from ..value_interning import stringify_value_ignoring_type, freeze, thaw
 from .base import Model, format_frozen_value
 from .micro_operations import READS
 
@@ -39,12 +39,12 @@ def collect_type_mismatch_warnings(history: History) -> list[str]:
     only_returned = _collect_nested_scalars(_iter_field(history, "result")) - requested
     if not only_returned:
         return []
-    requested_by_text = {format_value_as_untyped_text(leaf): leaf for leaf in requested}
-    mismatched = {leaf for leaf in only_returned if format_value_as_untyped_text(leaf) in requested_by_text}
+    requested_by_text = {stringify_value_ignoring_type(leaf): leaf for leaf in requested}
+    mismatched = {leaf for leaf in only_returned if stringify_value_ignoring_type(leaf) in requested_by_text}
     if not mismatched:
         return []
     result = next(leaf for op in history for leaf in iter_nested_scalars(op.result) if leaf in mismatched)
-    value = requested_by_text[format_value_as_untyped_text(result)]
+    value = requested_by_text[stringify_value_ignoring_type(result)]
     return [
         (
             f"the result {format_frozen_value(result)} and the value {format_frozen_value(value)} are different: types "
@@ -138,7 +138,7 @@ def _key_type_warnings(history: History) -> list[str]:
     keys_by_text: dict[str, Hashable] = {}
     for key in keys:
         if isinstance(key, int | float | str):
-            other = keys_by_text.setdefault(format_value_as_untyped_text(key), key)
+            other = keys_by_text.setdefault(stringify_value_ignoring_type(key), key)
             if other != key:
                 return [
                     (

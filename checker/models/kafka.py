@@ -34,7 +34,7 @@ from typing import Any, NamedTuple
 from ..budget import BudgetMeter
 from ..explain import text_formatting
 from ..history import FAIL, INFO, OK, Op, freeze
-from ..value_interning import format_value_as_untyped_text
+from ..value_interning import stringify_value_ignoring_type
 from .base import format_frozen_value
 from .invariant_checker_base import InvariantModel, KeyAnalysis, KeyAnomaly
 
@@ -190,10 +190,10 @@ def _parse_messages(op: Op) -> tuple[list[KafkaMessage], list[KafkaMessage]]:
             offset = None
             if _is_offset_pair(value):
                 offset, value = value
-            sent.append(KafkaMessage(format_value_as_untyped_text(freeze(key)), offset, freeze(value)))
+            sent.append(KafkaMessage(stringify_value_ignoring_type(freeze(key)), offset, freeze(value)))
         elif arguments and arguments[0]:
             for key, pairs in arguments[0].items():
-                key_text = format_value_as_untyped_text(freeze(key))
+                key_text = stringify_value_ignoring_type(freeze(key))
                 polled += [KafkaMessage(key_text, offset, freeze(value)) for offset, value in pairs]
     return sent, polled
 
@@ -304,7 +304,7 @@ class _PollIndex:
         # For each key, the last successful poll that began with a seek. Such a poll returns everything from the given
         # offset on. The check treats it as a read of the whole log, so a message that it lacks may be lost.
         self.last_full_polls = {
-            format_value_as_untyped_text(op.key): op
+            stringify_value_ignoring_type(op.key): op
             for op, *_ in transactions
             if _is_seeking_poll(op) and op.type == OK
         }
@@ -397,7 +397,7 @@ def _find_order_anomalies(
             timed_out.add(op.process)
         latest = latest_by_process[op.process]
         if op.f in _ASSIGNMENT_FUNCTIONS and op.type != FAIL:
-            assigned_keys = {format_value_as_untyped_text(freeze(key)) for key in op.value or ()}
+            assigned_keys = {stringify_value_ignoring_type(freeze(key)) for key in op.value or ()}
             for action, key in list(latest):
                 if key not in assigned_keys:
                     del latest[action, key]
@@ -405,7 +405,7 @@ def _find_order_anomalies(
         if transaction is None:
             continue
         if _is_seeking_poll(op):
-            latest.pop(("poll", format_value_as_untyped_text(op.key)), None)
+            latest.pop(("poll", stringify_value_ignoring_type(op.key)), None)
         for action, messages in (("send", transaction.sent), ("poll", transaction.polled)):
             forbidden = action == "send" or not may_rebalance
             by_key: dict[str, list[KafkaMessage]] = defaultdict(list)

@@ -8,7 +8,7 @@ from typing import Any
 
 from ..budget import BudgetMeter
 from ..history import OK, History, Op, freeze
-from ..value_interning import convert_json_names_to_history_keys, is_frozen_list
+from ..value_interning import restore_key_types_of_json_object, is_frozen_list
 from ..verdict import Verdict
 from .base import BuiltInModel, Model, ModelError, Start, State, format_frozen_value
 from .micro_operations import APPENDS, READS, WRITES, find_request_response_mismatch, find_transaction_format_error
@@ -144,7 +144,7 @@ class Transactions(Model):
         group_by_key = {key: group_by_root.setdefault(find_root(key), len(group_by_root)) for key in parents}
         if self._is_init_unknown:
             return Transactions(Start.UNKNOWN, self.name, group_by_key)
-        return Transactions(convert_json_names_to_history_keys(self._initial_values, parents), self.name, group_by_key)
+        return Transactions(restore_key_types_of_json_object(self._initial_values, parents), self.name, group_by_key)
 
     def remarks(self, history: History) -> list[str]:
         """Warns if the user gave an initial value for a key that no transaction uses."""

@@ -23,7 +23,7 @@ from ..history_columns import OK_CODE
 from ..report_ignored_input import Ignored
 from ..value_interning import NONE_CODE
 from . import update_result_meanings
-from .ambiguous_history_interpretation import Interpretation, MeaningChoice, make_ignored_results_record
+from .ambiguous_history_interpretation import Interpretation, MeaningChoice, summarize_unchecked_results
 from .bank import Bank
 from .base import Model, ModelError
 from .cockroachdb_workloads import Comments, Sequential
@@ -146,7 +146,7 @@ def list_candidate_meanings_per_update(model: Model) -> Mapping[str, tuple[Meani
     return next((_MEANINGS[cls] for cls in type(inner).__mro__ if cls in _MEANINGS), {})
 
 
-def list_meaning_option_choices(model: Model) -> dict[str, list[str]]:
+def list_cli_choices_for_update_results(model: Model) -> dict[str, list[str]]:
     """Returns the valid choices for the option `--meaning`, for each kind of update.
 
     For example, "old" is a choice for a counter's add. It tells the checker that an add returns the old value.
@@ -252,7 +252,7 @@ def list_result_interpretations(raw_history: History, history: History, model: M
             for op in history
             if op.invoked in refusals and _is_conditional_update(list_candidate_meanings_per_update(model)[op.f])
         )
-        ignored += make_ignored_results_record("refusals, which count as plain failures", unchecked)
+        ignored += summarize_unchecked_results("refusals, which count as plain failures", unchecked)
         history = _replace_operation_outcomes(history, refusals)
         samples, fitting = _select_meanings_per_function(history, model, functions)
     relaxations: dict[Hashable, Interpretation] = {}
@@ -362,7 +362,7 @@ def _list_ignored_counter_results(history: History, model: Model, interpreted: S
     if not isinstance(_unwrap_model(model), Counter) or "add" in interpreted or history.workloads():
         return []
     echoes = (op for op in history if op.f == "add" and op.type == OK and op.result is not None)
-    return make_ignored_results_record(ECHOED_AMOUNTS, echoes)
+    return summarize_unchecked_results(ECHOED_AMOUNTS, echoes)
 
 
 def _select_meanings_for_function(f: str, sample: ResultSample) -> list[Meaning]:
@@ -413,7 +413,7 @@ def _build_interpretation(
     for f, meaning in chosen.items():
         calls = samples[f].calls
         if not meaning.uses_results:
-            ignored += make_ignored_results_record(f, (op for op in calls if op.result is not None))
+            ignored += summarize_unchecked_results(f, (op for op in calls if op.result is not None))
         excused |= {op.invoked: FAIL for op in meaning.find_uninformative_refusals(samples[f])}
         for op in calls:
             outcome = meaning.outcome(op)

@@ -20,10 +20,10 @@ import msgspec
 from ..history import FAIL, INFO, OK, ColumnarOperations, History, Op, freeze
 from ..report_ignored_input import Ignored, IgnoredKind
 from ..value_interning import thaw
-from .ambiguous_history_interpretation import Interpretation, MeaningChoice, make_ignored_results_record
+from .ambiguous_history_interpretation import Interpretation, MeaningChoice, summarize_unchecked_results
 from .base import Model, ModelError, Start, State, format_frozen_value, is_integer
 from .registers import Register
-from .update_result_meanings import find_refusals_concurrent_with_updates
+from .update_result_meanings import find_rejected_updates_with_overlap
 from .version_field_parsing import (
     CREATES,
     DELETES,
@@ -391,7 +391,7 @@ number.
         if chosen == "strict":
             return
         if chosen != "ignored":
-            refusals = find_refusals_concurrent_with_updates(refusals, updates)
+            refusals = find_rejected_updates_with_overlap(refusals, updates)
         excused = {op.invoked for op in refusals}
         if excused or chosen:
             yield chosen or "contended", [_as_plain_failure(op) if op.invoked in excused else op for op in operations]
@@ -794,7 +794,7 @@ def _list_ignored_input(
     ignored = []
     if not layout.uses_plain_results():
         for f in sorted({op.f for op in operations}):
-            ignored += make_ignored_results_record(
+            ignored += summarize_unchecked_results(
                 f, (op for op in operations if op.f == f and layout.get_informative_result(op) is not None)
             )
     pairs = list(zip(operations, calls, strict=True))
@@ -803,11 +803,11 @@ def _list_ignored_input(
         for op, call in pairs
         if _is_refused_without_condition(call) or (call.outcome is CallOutcome.FAILED and call.conditions)
     )
-    ignored += make_ignored_results_record("failed operations that name no broken condition", unclear)
+    ignored += summarize_unchecked_results("failed operations that name no broken condition", unclear)
     erroneous_reads = (
         op for op, call in pairs if op.type == OK and op.f in READS and call.outcome is CallOutcome.UNKNOWN
     )
-    ignored += make_ignored_results_record("reads that report an error", erroneous_reads)
+    ignored += summarize_unchecked_results("reads that report an error", erroneous_reads)
     lines_by_field: dict[str, list[int | None]] = {}
     for op, call in pairs:
         request, response = layout.parse_request(op), layout.parse_response(op)

@@ -25,7 +25,7 @@ from .encode_operations_as_arrays import (
     ProblemArrays,
     Refuted,
     TransitionTable,
-    encode_events,
+    encode_invoke_and_return_order,
     encode_problem_as_arrays,
 )
 from .encode_operations_as_integers import NEVER, NO_LIMIT, Problem
@@ -84,7 +84,7 @@ class ObjectSearch:
     @property
     def has_too_many_open_ops(self) -> bool:
         """Checks whether more operations are concurrent than fit into the bit masks of the compiled searches."""
-        codes = encode_events(self.arrays)
+        codes = encode_invoke_and_return_order(self.arrays)
         is_completed = self.arrays.returned[codes >> 1] != NEVER
         open_counts = np.cumsum(np.where(codes & 1, -1, 1) * is_completed)
         return bool(open_counts.max(initial=0) > SLOT_COUNT)

@@ -24,7 +24,7 @@ from .encode_operations_as_arrays import NONE, SLOT_COUNT, UNKNOWN, Int8Array, I
 from .encode_operations_as_integers import NEVER, OpKind
 from .numba_helpers import (
     SOURCE_CHECKSUM,
-    compile_numba_helper,
+    jit_compile_without_refcounting,
     compile_with_numba,
     hash_int,
     look_up_next_state,
@@ -126,7 +126,7 @@ REACHED_COUNT = 12  # How many ways to linearize the returning operation the sea
 QUEUE_SIZE = 13
 CURSOR = 14  # The index of the next search state to process, so that the search can resume after a pause.
 GENERATION = 15  # Hash table entries carry this number, so incrementing it empties the hash tables at no cost.
-STEPS = 16  # The steps taken in this call of `run_frontier_sweep`.
+STEPS = 16  # The steps taken in this call of `run_breadth_first_search_loop`.
 # Indices of three bit masks in `SweepMemory.scalars`. OPEN has all running operations, and READERS has the running
 # reads. BLIND_WRITES has the running writes that ignore the old value.
 OPEN = 17
@@ -192,7 +192,7 @@ class SweepMemory(NamedTuple):
 class SweepInput(NamedTuple):
     """Holds the input arrays of the compiled breadth-first search, and lookup tables of running operations."""
 
-    events: Int32Array  # `encode_operations_as_arrays.encode_events` describes the encoding.
+    events: Int32Array  # `encode_operations_as_arrays.encode_invoke_and_return_order` describes the encoding.
     classes: Int64Array
     kinds: Int8Array
     returned: Int64Array
@@ -201,7 +201,7 @@ class SweepInput(NamedTuple):
 
 
 @compile_with_numba
-def run_frontier_sweep(
+def run_breadth_first_search_loop(
     inputs: SweepInput,
     memory: SweepMemory,
     end_event: int,
@@ -240,7 +240,7 @@ def run_frontier_sweep(
 # ---- Handlers for invocations and returns
 
 
-@compile_numba_helper
+@jit_compile_without_refcounting
 def _process_invocation(inputs: SweepInput, memory: SweepMemory, index: int) -> int:
     """Processes the invocation of an operation that later returns.
 
@@ -276,7 +276,7 @@ def _process_invocation(inputs: SweepInput, memory: SweepMemory, index: int) -> 
     return CONTINUE
 
 
-@compile_numba_helper
+@jit_compile_without_refcounting
 def _linearize_new_reader(memory: SweepMemory, slot: int) -> bool:
     """Linearizes a newly invoked read immediately, in every search state whose value matches the read's result.
 
@@ -298,7 +298,7 @@ def _linearize_new_reader(memory: SweepMemory, slot: int) -> bool:
     return True
 
 
-@compile_numba_helper
+@jit_compile_without_refcounting
 def _order_within_class(by_class: Int64Array, moves: Int64Array, op_class: int, slot: int) -> None:
     """Fixes the order between a newly invoked update and the identical updates that are still running.
 
@@ -319,7 +319,7 @@ def _order_within_class(by_class: Int64Array, moves: Int64Array, op_class: int, 
         moves[GOES_AFTER, by_class[GROUP_MOVE, op_class]] = by_class[OPEN_UPDATES, op_class]
 
 
-@compile_numba_helper
+@jit_compile_without_refcounting
 def _release_slot(inputs: SweepInput, memory: SweepMemory, index: int) -> None:
     """Removes an operation that has returned from all bit masks of open operations."""
     scalars, moves, by_class = memory.scalars, memory.moves, inputs.by_class
@@ -341,7 +341,7 @@ def _release_slot(inputs: SweepInput, memory: SweepMemory, index: int) -> None:
         memory.states[REQUIRED_BY_OPEN, memory.steps.requires[op_class]] &= other_slots
 
 
-@compile_numba_helper
+@jit_compile_without_refcounting
 def _process_info_op(inputs: SweepInput, memory: SweepMemory, index: int) -> int:
     """Processes the invocation of an indeterminate operation, which the search may linearize at any later point.
 
@@ -368,7 +368,7 @@ def _process_info_op(inputs: SweepInput, memory: SweepMemory, index: int) -> int
     return CONTINUE
 
 
-@compile_numba_helper
+@jit_compile_without_refcounting
 def _process_return(inputs: SweepInput, memory: SweepMemory, index: int, max_steps: int) -> int:
     """Processes a return event: finds all search states in which the operation that returned is linearized.
 
@@ -407,7 +407,7 @@ def _process_return(inputs: SweepInput, memory: SweepMemory, index: int, max_ste
     return CONTINUE
 
 
-@compile_numba_helper
+@jit_compile_without_refcounting
 def _clear_if_done_everywhere(scalars: Int64Array, rows: Int64Array, slot: int) -> bool:
     """Handles the easy case of a return event, in which every search state has already linearized the operation.
 
@@ -421,7 +421,7 @@ def _clear_if_done_everywhere(scalars: Int64Array, rows: Int64Array, slot: int) 
     return True
 
 
-@compile_numba_helper
+@jit_compile_without_refcounting
 def _discard_used_info_ops(memory: SweepMemory, by_class: Int64Array) -> None:
     """Stops tracking the indeterminate operations that all search states have already linearized.
 
@@ -450,7 +450,7 @@ def _discard_used_info_ops(memory: SweepMemory, by_class: Int64Array) -> None:
 # ---- Linearizing more open operations until the returning operation (`target`) is linearized
 
 
-@compile_numba_helper
+@jit_compile_without_refcounting
 def _start_closure(memory: SweepMemory, target: int) -> bool:
     """Queues the partial linearizations that still have to be extended to include the returning operation.
 
@@ -477,7 +477,7 @@ def _start_closure(memory: SweepMemory, target: int) -> bool:
     return True
 
 
-@compile_numba_helper
+@jit_compile_without_refcounting
 def _extend_queued_paths(memory: SweepMemory, target: int, max_steps: int) -> int:
     """Extends every search path in the queue, including the paths that are queued along the way."""
     scalars = memory.scalars
@@ -497,7 +497,7 @@ def _extend_queued_paths(memory: SweepMemory, target: int, max_steps: int) -> in
     return CONTINUE
 
 
-@compile_numba_helper
+@jit_compile_without_refcounting
 def _extend_path(memory: SweepMemory, row: int, target: int) -> int:
     """Tries every way to add one more update to a partial linearization.
 
@@ -532,7 +532,7 @@ def _extend_path(memory: SweepMemory, row: int, target: int) -> int:
             return status
 
 
-@compile_numba_helper
+@jit_compile_without_refcounting
 def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
     """Tries to extend a partial linearization by one operation (`move`), and stores the result.
 
@@ -605,7 +605,7 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
     return CONTINUE
 
 
-@compile_numba_helper
+@jit_compile_without_refcounting
 def _can_any_op_observe_state(memory: SweepMemory, state: int, done: int) -> int:
     """Returns 1 if an operation that looks at the value, such as a read or a cas, could come next. Otherwise returns 0.
 
@@ -629,7 +629,7 @@ def _can_any_op_observe_state(memory: SweepMemory, state: int, done: int) -> int
     return 0
 
 
-@compile_numba_helper
+@jit_compile_without_refcounting
 def _look_up_transition(memory: SweepMemory, state: int, op_class: int) -> int:
     """Looks up the state that follows when an operation is applied to `state`, in the cache of the model's results.
 
@@ -643,7 +643,7 @@ def _look_up_transition(memory: SweepMemory, state: int, op_class: int) -> int:
     return next_state
 
 
-@compile_numba_helper
+@jit_compile_without_refcounting
 def _filter_legal_slots(memory: SweepMemory, state: int, slots: int) -> int:
     """Takes a bit mask of running operations (`slots`), and returns the mask of those that are legal in `state`.
 
@@ -667,7 +667,7 @@ def _filter_legal_slots(memory: SweepMemory, state: int, slots: int) -> int:
 # A new search state extends an existing one (the row `parent`) by one operation (`move`).
 
 
-@compile_numba_helper
+@jit_compile_without_refcounting
 def _record_reached_configuration(
     memory: SweepMemory, state: int, done: int, hideable: int, target_bit: int, parent: int, move: int
 ) -> bool:
@@ -690,7 +690,7 @@ def _record_reached_configuration(
     return True
 
 
-@compile_numba_helper
+@jit_compile_without_refcounting
 def _is_state_still_required(states: Int64Array, state: int, done: int) -> bool:
     """Returns whether a read or cas that is not linearized yet expects the register to hold the value `state`."""
     return bool(
@@ -698,7 +698,7 @@ def _is_state_still_required(states: Int64Array, state: int, done: int) -> bool:
     )
 
 
-@compile_numba_helper
+@jit_compile_without_refcounting
 def _enqueue_path(
     memory: SweepMemory, state: int, done: int, hideable: int, unobserved: int, parent: int, move: int
 ) -> bool:
@@ -727,7 +727,7 @@ def _enqueue_path(
     return True
 
 
-@compile_numba_helper
+@jit_compile_without_refcounting
 def _is_redundant_path(scalars: Int64Array, rows: Int64Array, other: int, row: int) -> bool:
     """Returns whether the partial linearization `row` can be dropped, because the queue has one that is as good.
 
@@ -746,7 +746,7 @@ def _is_redundant_path(scalars: Int64Array, rows: Int64Array, other: int, row: i
     return False
 
 
-@compile_numba_helper
+@jit_compile_without_refcounting
 def _find_or_insert_row(
     scalars: Int64Array, rows: Int64Array, hash_tables: Int64Array, table: int, row: int, end_column: int
 ) -> int:
@@ -770,7 +770,7 @@ def _find_or_insert_row(
     return NONE
 
 
-@compile_numba_helper
+@jit_compile_without_refcounting
 def _write_row(
     scalars: Int64Array,
     rows: Int64Array,
@@ -796,13 +796,13 @@ def _write_row(
         _add_to_used_info_op_count(rows, row, move - SLOT_COUNT, 1)
 
 
-@compile_numba_helper
+@jit_compile_without_refcounting
 def _copy_row(rows: Int64Array, source: int, destination: int) -> None:
     for column in range(rows.shape[1]):
         rows[destination, column] = rows[source, column]
 
 
-@compile_numba_helper
+@jit_compile_without_refcounting
 def _are_rows_equal(rows: Int64Array, row: int, other: int, end_column: int) -> bool:
     """Returns whether two search states, each a row of `rows`, are equal in all columns before `end_column`.
 
@@ -817,7 +817,7 @@ def _are_rows_equal(rows: Int64Array, row: int, other: int, end_column: int) -> 
     return True
 
 
-@compile_numba_helper
+@jit_compile_without_refcounting
 def _get_used_info_op_count(rows: Int64Array, row: int, group: int) -> int:
     """Returns how many indeterminate operations of one kind (`group`) the search state `row` has linearized.
 
@@ -827,7 +827,7 @@ def _get_used_info_op_count(rows: Int64Array, row: int, group: int) -> int:
     return int((word >> (group % COUNTERS_PER_WORD * _COUNTER_BITS)) & MAX_COUNTER)
 
 
-@compile_numba_helper
+@jit_compile_without_refcounting
 def _add_to_used_info_op_count(rows: Int64Array, row: int, group: int, count: int) -> None:
     """Records that the search state `row` has linearized `count` more indeterminate operations of the kind `group`.
 
@@ -836,7 +836,7 @@ def _add_to_used_info_op_count(rows: Int64Array, row: int, group: int, count: in
     rows[row, USED + group // COUNTERS_PER_WORD] += count << (group % COUNTERS_PER_WORD * _COUNTER_BITS)
 
 
-@compile_numba_helper
+@jit_compile_without_refcounting
 def _has_used_no_more_info_ops(rows: Int64Array, row: int, other: int) -> bool:
     """Returns whether search state `other` has linearized all the indeterminate operations that state `row` has.
 
@@ -853,7 +853,7 @@ def _has_used_no_more_info_ops(rows: Int64Array, row: int, other: int) -> bool:
     return True
 
 
-@compile_numba_helper
+@jit_compile_without_refcounting
 def _dominates(scalars: Int64Array, rows: Int64Array, strong: int, weak: int) -> bool:
     """Checks whether the search state `strong` allows every continuation that the search state `weak` allows.
 
@@ -876,7 +876,7 @@ def _dominates(scalars: Int64Array, rows: Int64Array, strong: int, weak: int) ->
     return _has_used_no_more_info_ops(rows, strong, weak)
 
 
-@compile_numba_helper
+@jit_compile_without_refcounting
 def _drop_dominated_configurations(
     scalars: Int64Array, rows: Int64Array, hash_tables: Int64Array, max_steps: int
 ) -> bool:
@@ -923,7 +923,7 @@ def _drop_dominated_configurations(
     return True
 
 
-@compile_numba_helper
+@jit_compile_without_refcounting
 def _mark_dominated_configurations(scalars: Int64Array, rows: Int64Array, row: int, other: int) -> bool:
     """Compares the partial linearization `row` with those in a linked list, and marks any that are redundant.
 
@@ -943,7 +943,7 @@ def _mark_dominated_configurations(scalars: Int64Array, rows: Int64Array, row: i
     return False
 
 
-@compile_numba_helper
+@jit_compile_without_refcounting
 def _truncate_to_beam(scalars: Int64Array, rows: Int64Array, group_count: int) -> None:
     """Keeps only the BEAM_WIDTH search states that have linearized the fewest indeterminate operations.
 
@@ -971,7 +971,7 @@ def _truncate_to_beam(scalars: Int64Array, rows: Int64Array, group_count: int) -
     scalars[REACHED_COUNT] = destination - start
 
 
-@compile_numba_helper
+@jit_compile_without_refcounting
 def _count_rows_up_to(rows: Int64Array, start: int, end: int, max_total_used: int) -> int:
     count = 0
     for row in range(start, end):

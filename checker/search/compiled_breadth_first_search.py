@@ -24,7 +24,7 @@ from .encode_operations_as_arrays import (
     Refuted,
     TransitionTable,
     build_transition_arrays,
-    encode_events,
+    encode_invoke_and_return_order,
 )
 from .encode_operations_as_integers import OpKind
 
@@ -117,7 +117,7 @@ class CompiledSweep:
         if upto is None:
             upto = event_count
         while True:
-            status = kernel.run_frontier_sweep(self._input, self._memory, upto, self._pace.steps)
+            status = kernel.run_breadth_first_search_loop(self._input, self._memory, upto, self._pace.steps)
             event = int(scalars[kernel.EVENT])
             self._meter.progress = (event, event_count)
             self._pace.spend(int(scalars[kernel.STEPS]), self.size_bytes)
@@ -258,7 +258,7 @@ def could_state_occur_during_operation(sweep: CompiledSweep, index: int, state: 
 def _build_sweep_input(arrays: ProblemArrays) -> SweepInput:
     classes = arrays.classes
     return SweepInput(
-        events=encode_events(arrays),
+        events=encode_invoke_and_return_order(arrays),
         classes=classes,
         kinds=arrays.kinds,
         returned=arrays.returned,

@@ -30,7 +30,7 @@ from .encode_operations_as_arrays import (
     StepArrays,
     TransitionTable,
     build_transition_arrays,
-    encode_events,
+    encode_invoke_and_return_order,
 )
 from .encode_operations_as_integers import NEVER, OpKind
 from .numba_helpers import compile_with_numba, hash_int, look_up_next_state, lowest_set_bit
@@ -150,7 +150,7 @@ class _EventTable(NamedTuple):
     """Holds the input of the search, which does not change while the search runs."""
 
     operations: Int32Array
-    events: Int32Array  # `encode_operations_as_arrays.encode_events` describes the encoding.
+    events: Int32Array  # `encode_operations_as_arrays.encode_invoke_and_return_order` describes the encoding.
     info_ops: Int64Array  # The indeterminate operations are sorted by group, and by invocation within each group.
     group_starts: Int64Array  # The index in `info_ops` at which each group starts.
 
@@ -712,7 +712,7 @@ def _build_event_table(arrays: ProblemArrays) -> tuple[_EventTable, Int64Array]:
     operations[info_ops, _GROUP] = group_of_op
     by_group = np.argsort(group_of_op, kind="stable")
     group_starts = np.searchsorted(group_of_op[by_group], np.arange(len(group_classes)))
-    return _EventTable(operations, encode_events(arrays), info_ops[by_group], group_starts), groups
+    return _EventTable(operations, encode_invoke_and_return_order(arrays), info_ops[by_group], group_starts), groups
 
 
 def _initial_cursor(arrays: ProblemArrays) -> Int64Array:

@@ -15,10 +15,10 @@ import numpy.typing as npt
 from ..budget import BudgetMeter
 from ..history import Op
 from ..history_columns import FAIL_CODE, Columns
-from ..models.base import NOTHING, Model, State, is_optimized_override_safe_to_use
+from ..models.base import NOTHING, Model, State, is_method_override_up_to_date
 from ..models.user_model_validation import get_declared_fields
 from ..split_history import SelectedOperations
-from .encode_operations_as_integers import NEVER, OpKind, Problem, Transitions, can_affect_verdict, classify_operation
+from .encode_operations_as_integers import NEVER, OpKind, Problem, Transitions, can_affect_verdict, classify_as_read_or_blind_write
 
 Int64Array = npt.NDArray[np.int64]
 Int32Array = npt.NDArray[np.int32]
@@ -147,7 +147,7 @@ def encode_register_history_as_arrays(model: Model, columns: Columns) -> Problem
 
     In the result, `rows[i]` says where operation i is stored in `columns`.
     """
-    if not is_optimized_override_safe_to_use(
+    if not is_method_override_up_to_date(
         type(model), "assignment", {"step", "effect", "readonly", "blind", "observes"}
     ):
         return None
@@ -181,7 +181,7 @@ def renumber_states(requires: Int64Array, produces: Int64Array, initial_state: i
     return int(np.searchsorted(used_states, initial_state)), len(used_states)
 
 
-def encode_columns_by_operation_class(
+def encode_non_register_history(
     model: Model, operations: SelectedOperations, meter: BudgetMeter | None
 ) -> tuple[ProblemArrays, Transitions] | None:
     """Encodes a history as arrays, in which identical operations get the same number (their class).
@@ -208,7 +208,7 @@ def encode_columns_by_operation_class(
     class_of_group = np.zeros(len(representatives), np.int64)
     for group in np.unique(groups[rows]).tolist():
         class_of_group[group] = transitions.class_of(representatives[group], None)
-    kind_of_group = np.array([classify_operation(model, op) for op in representatives], np.int8)
+    kind_of_group = np.array([classify_as_read_or_blind_write(model, op) for op in representatives], np.int8)
     no_states = np.full(len(rows), NONE, np.int64)
     arrays = ProblemArrays(
         requires=no_states,
@@ -288,7 +288,7 @@ def encode_problem_as_arrays(
         if arrays is not None:
             return arrays, None, operations.operations_at
         if large:
-            encoding = encode_columns_by_operation_class(problem.model, operations, problem.meter)
+            encoding = encode_non_register_history(problem.model, operations, problem.meter)
             if encoding is not None:
                 return *encoding, operations.operations_at
 
@@ -301,7 +301,7 @@ def encode_problem_as_arrays(
     return arrays, problem.transitions, operations_at
 
 
-def encode_events(arrays: ProblemArrays) -> Int32Array:
+def encode_invoke_and_return_order(arrays: ProblemArrays) -> Int32Array:
     """Returns the events in order: 2 * index for an operation's invocation, and 2 * index + 1 for its return.
 
     At equal positions, invocations come before returns.

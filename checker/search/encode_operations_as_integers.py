@@ -170,7 +170,7 @@ class Problem:
 
     @cached_property
     def kinds(self) -> list[OpKind]:
-        return [classify_operation(self.model, op) for op in self.iter_with_budget(self.operations)]
+        return [classify_as_read_or_blind_write(self.model, op) for op in self.iter_with_budget(self.operations)]
 
     @cached_property
     def transitions(self) -> Transitions:
@@ -220,7 +220,7 @@ def can_affect_verdict(model: Model, op: Op) -> bool:
     return op.type != INFO or not model.readonly(op)
 
 
-def classify_operation(model: Model, op: Op) -> OpKind:
+def classify_as_read_or_blind_write(model: Model, op: Op) -> OpKind:
     """Classifies an operation as read-only, as a write that ignores the old state (`BLIND`), or as another update."""
     if model.readonly(op):
         return _READER

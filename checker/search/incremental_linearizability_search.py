@@ -16,7 +16,7 @@ from ..history import Op
 from ..models.base import Model, State
 from ..models.update_result_inference import has_ambiguous_update_result
 from .breadth_first_search import Sweep
-from .encode_operations_as_integers import NEVER, Problem, can_affect_verdict, classify_operation
+from .encode_operations_as_integers import NEVER, Problem, can_affect_verdict, classify_as_read_or_blind_write
 
 _RENUMBER_AFTER_OPS = 512
 """After this many operations, the states and operations that are still needed are renumbered and the rest are freed."""
@@ -54,7 +54,7 @@ class _GrowingProblem(Problem):
     def add(self, op: Op) -> int:
         """Appends an operation and returns its index."""
         effect = self.model.effect(op)
-        kind = classify_operation(self.model, op)
+        kind = classify_as_read_or_blind_write(self.model, op)
         op_class = self.transitions.class_of(op, effect)
         self.operations.append(op)
         self.effects.append(effect)

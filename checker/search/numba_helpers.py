@@ -97,7 +97,7 @@ _INNER_KERNEL_OPTIONS = {
 """These options are internal to numba. Without them the results are the same, but the code is five times slower."""
 
 
-def compile_numba_helper(function: _Function) -> _Function:
+def jit_compile_without_refcounting(function: _Function) -> _Function:
     """Compiles a small helper function as part of the compiled function that calls it.
 
     The helper must not allocate arrays, and cannot be called from Python. It skips reference counting of arrays, which

@@ -17,7 +17,7 @@ from ..budget import Budget, BudgetMeter
 from ..history import OK, History, Op
 from ..models.registers import Register
 from ..transactions.analyze import analyze_history
-from ..transactions.jit import override_compile_threshold
+from ..transactions.jit import override_min_input_size_for_jit
 from . import numba_helpers
 from .algorithm_dispatch import ObjectSearch
 from .encode_operations_as_integers import Problem
@@ -43,7 +43,7 @@ def compile_all_kernels() -> bool:
 def precompile_depth_first_search() -> None:
     """Compiles the Gibbons-Korach register check and the depth-first search, by running them on small histories."""
     search = ObjectSearch(Problem(Register(), ()), BudgetMeter(Budget()), large=True)
-    with override_compile_threshold(0):
+    with override_min_input_size_for_jit(0):
         search.check_zones()
     search.run_depth_first(BudgetMeter(Budget()), 1)
     # Numba compiles the code that enlarges the table of visited search nodes only when that code first runs. So check a
@@ -73,7 +73,7 @@ def compile_transaction_loops() -> None:
         Op(process=n, f="txn", value=transaction, type=OK, result=transaction, invoked=n, returned=2 + n)
         for n, transaction in enumerate(transactions)
     ]
-    with override_compile_threshold(0):
+    with override_min_input_size_for_jit(0):
         analyze_history(History(ops), BudgetMeter(Budget(seconds=None)), of_lists=True)
 
 

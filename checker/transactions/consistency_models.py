@@ -194,7 +194,7 @@ def model_forbids_anomaly(model: str, anomaly: str) -> bool:
     return not _with_implied_anomalies(anomaly).isdisjoint(_forbidden_anomalies(model))
 
 
-def classify_models_by_anomalies(anomalies: Iterable[str]) -> Mapping[str, list[str]]:
+def list_violated_and_possible_models(anomalies: Iterable[str]) -> Mapping[str, list[str]]:
     """Works out which consistency models a history with these anomalies violates, and which may still hold.
 
     The result has three lists:

@@ -17,7 +17,7 @@ At the default, plain Python takes about 20 milliseconds, while importing numba 
 
 
 @contextlib.contextmanager
-def override_compile_threshold(element_count: int) -> Iterator[None]:
+def override_min_input_size_for_jit(element_count: int) -> Iterator[None]:
     """Temporarily sets how large an input must be before the inner loops are compiled with numba.
 
     A call runs as plain Python if its arrays have fewer than `element_count` elements in total.
@@ -36,7 +36,7 @@ def compile_kernels_if_total_input_is_large(total_element_count: int) -> context
     loaded anyway.
     """
     if total_element_count >= _THRESHOLD_STACK[-1]:
-        return override_compile_threshold(0)
+        return override_min_input_size_for_jit(0)
     return contextlib.nullcontext()
 
 

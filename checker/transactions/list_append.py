@@ -21,7 +21,7 @@ from . import numba_kernels
 from .inferred_dependencies import AnomalyExample, Findings, make_anomalous_read_example, make_lost_update_example
 from .jit import run_interpreted_or_compiled
 from .transaction_table import ABORTED, COMMITTED, INDETERMINATE, NEVER, READ, WRITE, Ints, TransactionTable
-from .version_order import VersionOrder, derive_assumed_version_order, report_cyclic_versions
+from .version_order import VersionOrder, order_versions_by_revision_and_time, report_cyclic_versions
 from .version_order_constraints import INITIAL, ExternalRead, OrderFacts, WriteOrder
 
 _MOPS_PER_BUDGET_STEP = 64
@@ -39,7 +39,7 @@ class ListVersions:
         key_count = len(table.keys)
         self.longest_read = np.full(key_count, -1, np.int64)
         run_interpreted_or_compiled(
-            numba_kernels.find_longest_reads, table.kind, table.key, table.length, self.longest_read
+            numba_kernels.find_longest_list_read_per_key, table.kind, table.key, table.length, self.longest_read
         )
         was_read = self.longest_read >= 0
         sizes = np.zeros(key_count, np.int64)
@@ -74,7 +74,7 @@ class ListVersions:
     def _mark_inconsistent_keys(self) -> None:
         table = self.table
         columns = table.kind, table.key, table.start, table.length, table.elements
-        run_interpreted_or_compiled(numba_kernels.find_prefix_mismatches, *columns, self.longest_read, self.mismatch)
+        run_interpreted_or_compiled(numba_kernels.compare_reads_with_longest_read, *columns, self.longest_read, self.mismatch)
         self.is_consistent[table.key[self.mismatch >= 0]] = False
         # Mark the keys whose longest read contains an element twice. `position` remembers only one of the two places.
         # So look for an element that is not at its remembered place.
@@ -133,7 +133,7 @@ def infer_dependencies(findings: Findings, meter: BudgetMeter, *, linearizable_k
     _add_observed_edges(findings, versions)
     _add_edges_of_inconsistent_keys(findings, versions, suspect_reads)
     _add_unread_append_edges(findings, versions)
-    assumed_order = derive_assumed_version_order(findings, linearizable_keys=linearizable_keys)
+    assumed_order = order_versions_by_revision_and_time(findings, linearizable_keys=linearizable_keys)
     write_orders = []
     if assumed_order:
         write_orders = _add_assumed_edges(findings, versions, assumed_order)

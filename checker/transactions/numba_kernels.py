@@ -128,7 +128,7 @@ class SearchBuffers(NamedTuple):
     counters: Column
 
 
-def find_longest_reads(kind: Column, key: Column, length: Column, longest: Column) -> int:
+def find_longest_list_read_per_key(kind: Column, key: Column, length: Column, longest: Column) -> int:
     """Stores the index of each key's longest read in `longest`, which must start as all -1. The first wins ties."""
     for mop in range(len(kind)):
         if kind[mop] == READ:
@@ -138,7 +138,7 @@ def find_longest_reads(kind: Column, key: Column, length: Column, longest: Colum
     return 0
 
 
-def find_prefix_mismatches(
+def compare_reads_with_longest_read(
     kind: Column, key: Column, start: Column, length: Column, elements: Column, longest: Column, mismatch: Column
 ) -> int:
     """Fills `mismatch` with the first offset at which each read differs from the longest read of its key, or -1."""
@@ -329,7 +329,7 @@ def find_earliest_reachable_completions(
     return 0
 
 
-def track_rw_edges_on_path(kind: int, state: int, mode: int, base_edges: int) -> int:
+def get_path_state_after_edge(kind: int, state: int, mode: int, base_edges: int) -> int:
     """Checks whether a path may continue with an edge of type `kind`, without using too many rw edges.
 
     For example, `mode` SINGLE_RW allows one rw (anti-dependency) edge. `state` is then 0 before that edge and 1 after
@@ -390,7 +390,7 @@ def find_shortest_path(
                 counters[EDGES_LEFT] -= graph.first_edge[node + 1] - graph.first_edge[node]
                 for edge in range(graph.first_edge[node], graph.first_edge[node + 1]):
                     target = graph.target[edge]
-                    state = track_rw_edges_on_path(graph.kind[edge], entry & 1, rule.mode, rule.base_edges)
+                    state = get_path_state_after_edge(graph.kind[edge], entry & 1, rule.mode, rule.base_edges)
                     successor = target * 2 + state
                     if state < 0 or graph.component[target] != graph.component[node] or visited[successor] == stamp:
                         continue

@@ -24,7 +24,7 @@ from ..budget import BudgetMeter
 from . import numba_kernels
 from .inferred_dependencies import AnomalyExample, Findings, make_anomalous_read_example, make_lost_update_example
 from .transaction_table import ABORTED, COMMITTED, INDETERMINATE, NIL, READ, WRITE, TransactionTable
-from .version_order import Version, VersionOrder, derive_assumed_version_order, report_cyclic_versions
+from .version_order import Version, VersionOrder, order_versions_by_revision_and_time, report_cyclic_versions
 from .version_order_constraints import INITIAL, ExternalRead, OrderFacts, WriteOrder
 
 _MOPS_PER_BUDGET_STEP = 8
@@ -78,7 +78,7 @@ def infer_dependencies(findings: Findings, meter: BudgetMeter, *, linearizable_k
     lost_update_count = sum(len(writes) > 1 for writes in updates.values())
     findings.add_anomalies("lost-update", lost_update_count, _lost_update_examples(table, updates))
     meter.spend(1 + len(table.kind) // _MOPS_PER_BUDGET_STEP)
-    assumed_order = derive_assumed_version_order(findings, linearizable_keys=linearizable_keys)
+    assumed_order = order_versions_by_revision_and_time(findings, linearizable_keys=linearizable_keys)
     _add_dependency_edges(findings, mops, internal_order, assumed_order)
     findings.build_order_facts = partial(_build_order_facts, findings, mops, assumed_order)
 

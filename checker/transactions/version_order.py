@@ -27,7 +27,7 @@ VersionOrder: TypeAlias = dict[int, dict[int, set[int]]]
 _MAX_VERSIONS_IN_MESSAGE = 4
 
 
-def derive_assumed_version_order(findings: Findings, *, linearizable_keys: bool) -> VersionOrder:
+def order_versions_by_revision_and_time(findings: Findings, *, linearizable_keys: bool) -> VersionOrder:
     """Orders each key's values by the store's revision numbers, and also by real time if `linearizable_keys` is set."""
     pairs = list(_order_by_revision(findings.table))
     if linearizable_keys:

@@ -3,7 +3,7 @@
 For example, the sample `append` appends a unique number, and a second client counts that number in the list. The count
 is then compared with the outcome that the adapter reported.
 
-To support a new operation, add it to `list_test_updates` and to `operation_result_checks.py`.
+To support a new operation, add it to `list_sample_write_operations` and to `operation_result_checks.py`.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ class PreparedUpdate(msgspec.Struct, frozen=True):
         return self.probe.f, self.key, self.probe.value
 
 
-def list_test_updates(marker: int) -> Iterator[UpdateProbe]:
+def list_sample_write_operations(marker: int) -> Iterator[UpdateProbe]:
     """Yields one test update for each kind of update: write, compare-and-set, append, and so on.
 
     The updates write the number `marker`, so a reader that finds this number knows that the update took effect. Callers
@@ -125,9 +125,9 @@ def list_test_updates(marker: int) -> Iterator[UpdateProbe]:
     yield UpdateProbe("acquire-fenced", None, "acquire-fenced", int)
 
 
-def find_test_update_needing_no_setup(fixture: CheckFixture) -> UpdateProbe | None:
+def find_write_that_works_on_empty_key(fixture: CheckFixture) -> UpdateProbe | None:
     """Returns an update that the adapter supports and that needs no existing value, such as a write, or else None."""
-    return next((probe for probe in list_test_updates(0) if not probe.setup and _is_supported(fixture, probe)), None)
+    return next((probe for probe in list_sample_write_operations(0) if not probe.setup and _is_supported(fixture, probe)), None)
 
 
 def _is_supported(fixture: CheckFixture, probe: UpdateProbe) -> bool:
@@ -138,7 +138,7 @@ def _is_supported(fixture: CheckFixture, probe: UpdateProbe) -> bool:
 
 def warm_up_connections(fixture: CheckFixture, client_count: int, home: str) -> None:
     """Lets clients find the leader and complete their handshakes, so that their next operation needs one attempt."""
-    probe = find_test_update_needing_no_setup(fixture)
+    probe = find_write_that_works_on_empty_key(fixture)
     assert probe is not None
     reads = [(probe.reader, fixture.new_key(), probe.reader_value) for _ in range(client_count)]
     fixture.run_concurrently(reads, home=home)
@@ -159,7 +159,7 @@ def set_up_keys_for_test_updates(
     # A new key does not always start out empty, because a store with only one set or one counter may ignore keys.
     updates = [
         PreparedUpdate(probe, fixture.new_key())
-        for probe in list_test_updates(fixture.new_value())
+        for probe in list_sample_write_operations(fixture.new_value())
         if (not names or probe.name in names)
         and _is_supported(fixture, probe)
         and not collector.has_finding_for(*probe.required_methods)

@@ -19,7 +19,7 @@ from splitbrain.harness.adapter_check.cluster_test_fixture import (
     NoResponseError,
     expected_read_result,
 )
-from splitbrain.harness.adapter_check.count_applied_updates import find_test_update_needing_no_setup
+from splitbrain.harness.adapter_check.count_applied_updates import find_write_that_works_on_empty_key
 from splitbrain.harness.adapter_check.findings import FindingCollector
 from splitbrain.harness.adapters.validate_operation_results import format_value
 
@@ -168,7 +168,7 @@ def check_reads_are_fresh(fixture: CheckFixture, collector: FindingCollector) ->
 
 def check_clients_use_all_nodes(fixture: CheckFixture, collector: FindingCollector) -> None:
     """Adds a note if all clients contact the same node, because a run then never tests the other nodes' responses."""
-    probe = find_test_update_needing_no_setup(fixture)
+    probe = find_write_that_works_on_empty_key(fixture)
     assert probe is not None
     responding_nodes: set[str] = set()
     for home in fixture.nodes:

@@ -33,7 +33,7 @@ from splitbrain.harness.adapter_check.cluster_test_fixture import (
     NodeCrashedError,
     NoResponseError,
 )
-from splitbrain.harness.adapter_check.count_applied_updates import find_test_update_needing_no_setup
+from splitbrain.harness.adapter_check.count_applied_updates import find_write_that_works_on_empty_key
 from splitbrain.harness.adapter_check.findings import AdapterFinding, FindingCollector
 from splitbrain.harness.adapter_check.operation_result_checks import (
     check_operation_results,
@@ -45,7 +45,7 @@ from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.node_startup import NodeNotServingError
 from splitbrain.harness.clusters.real_cluster import RealCluster
 from splitbrain.harness.process.clean_up_orphan_processes import temp_folder_prefix
-from splitbrain.harness.topology import number_nodes
+from splitbrain.harness.topology import generate_node_names
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.text import format_count
@@ -119,7 +119,7 @@ STEPS = (
         "tracing which nodes clients contact",
         register_and_list_checks.check_clients_use_all_nodes,
         needs_network_control=True,
-        applies_to=find_test_update_needing_no_setup,
+        applies_to=find_write_that_works_on_empty_key,
     ),
     CheckStep(
         "sending requests of several clients at once",
@@ -136,19 +136,19 @@ STEPS = (
         "cutting clients off",
         lost_response_checks.check_isolated_clients,
         needs_network_control=True,
-        applies_to=find_test_update_needing_no_setup,
+        applies_to=find_write_that_works_on_empty_key,
     ),
     CheckStep(
         "dropping responses",
         partial(lost_response_checks.check_lost_responses, reset_connections=False),
         needs_network_control=True,
-        applies_to=find_test_update_needing_no_setup,
+        applies_to=find_write_that_works_on_empty_key,
     ),
     CheckStep(
         "resetting connections before their responses",
         partial(lost_response_checks.check_lost_responses, reset_connections=True),
         needs_network_control=True,
-        applies_to=find_test_update_needing_no_setup,
+        applies_to=find_write_that_works_on_empty_key,
     ),
     CheckStep(
         "reading the local state of each node",
@@ -165,7 +165,7 @@ STEPS = (
         "cutting nodes off from each other",
         outage_checks.check_refusals_during_partition,
         needs_network_control=True,
-        applies_to=find_test_update_needing_no_setup,
+        applies_to=find_write_that_works_on_empty_key,
         is_disruptive=True,
         min_nodes=2,
     ),
@@ -232,7 +232,7 @@ def run_adapter_check(
     again.
     """
     started_at = time.monotonic()
-    topology = adapter.capabilities.describe_topology(number_nodes(node_count))
+    topology = adapter.capabilities.describe_topology(generate_node_names(node_count))
     node_count, worker_count = len(topology.node_ids), CLIENTS_PER_NODE * len(topology.client_nodes)
     print_message(f"checking the adapter {adapter.name}: starting {format_count(node_count, 'node')}")
     start_cluster = partial(open_cluster, node_ids=topology.node_ids, workers=worker_count, say=print_message)

@@ -26,7 +26,7 @@ from splitbrain.harness.adapters.loader import (
     AdapterCapabilities,
     AdapterChoice,
     LoadResult,
-    load_and_prepare,
+    load_adapter_and_call_prepare,
 )
 from splitbrain.harness.adapters.prepare_compose_adapter import prepare_compose_adapter
 from splitbrain.harness.adapters.select_container_image import (
@@ -364,7 +364,7 @@ def _load_and_build(
     The returned `AdapterChoice` also names the folders of the libraries and of the built sources.
     """
     if adapter_name == BUILTIN:
-        return choice, load_and_prepare(choice)  # The built-in adapter is trusted, so it may run in this process.
+        return choice, load_adapter_and_call_prepare(choice)  # The built-in adapter is trusted, so it may run in this process.
     if explanation := explain_why_real_clusters_cannot_run():
         raise ClusterError(explanation)
     add_sbin_to_path()

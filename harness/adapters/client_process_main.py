@@ -38,7 +38,7 @@ from splitbrain.harness.adapters.api import Node, Nodes, System, record_connect_
 from splitbrain.harness.adapters.client_threads import GRACE_SECONDS, ClientGroup, copy_node, enforce_deadlines
 from splitbrain.harness.adapters.custom_fault_api import CustomFaultRunner, is_custom_fault_method
 from splitbrain.harness.adapters.deprecated_api_aliases import get_member_by_any_alias
-from splitbrain.harness.adapters.loader import AdapterChoice, AdapterError, create_adapter_for_other_build, load_adapter
+from splitbrain.harness.adapters.loader import AdapterChoice, AdapterError, create_adapter_for_upgrade_test, load_adapter
 from splitbrain.harness.adapters.locate_adapter_errors import (
     find_adapter_line_of_thread,
     format_error_with_location,
@@ -74,7 +74,7 @@ class NodeLocation(msgspec.Struct, frozen=True):
     serves_clients: bool = True
 
 
-def locate_node(topology: Topology, name: str, address: str, data_folder: str) -> NodeLocation:
+def parse_node_address_into_location(topology: Topology, name: str, address: str, data_folder: str) -> NodeLocation:
     """Returns a node's `NodeLocation`. If `address` has no port, the port that the adapter declares is used."""
     role = topology.role_of(name)
     host, _, port = address.partition(":")
@@ -169,7 +169,7 @@ class ClientDaemon:
         output: FileIO,
     ) -> None:
         self._system = system
-        self._other_system = create_adapter_for_other_build(system, start.other_build) if start.other_build else system
+        self._other_system = create_adapter_for_upgrade_test(system, start.other_build) if start.other_build else system
         self._adapter_file = Path(start.choice.file)
         self._control = control
         self._control_lock = threading.Lock()

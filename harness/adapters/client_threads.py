@@ -44,10 +44,10 @@ from splitbrain.harness.adapters.client_program.session import ProgramFailedErro
 from splitbrain.harness.adapters.deprecated_api_aliases import get_member_by_any_alias
 from splitbrain.harness.adapters.detect_adapter_bugs import is_programming_error
 from splitbrain.harness.adapters.locate_adapter_errors import find_adapter_line_of_thread, locate_error, locate_method
-from splitbrain.harness.adapters.operation_values import bind_values, convert_result_to_json
+from splitbrain.harness.adapters.operation_values import bind_arguments_to_adapter_method, convert_result_to_json
 from splitbrain.harness.adapters.responding_node import (
     UNKNOWN_NODE,
-    add_responder,
+    record_responding_node,
     has_contacted_several_nodes,
     read_peer_address,
 )
@@ -416,7 +416,7 @@ class AdapterClient:
         serving_node = self._group.resolve_node(address)
         if serving_node not in {None, attempt.node}:
             attempt = msgspec.structs.replace(attempt, served_by=serving_node)
-        return add_responder(attempt, self._find_responder(attempt.node, address))
+        return record_responding_node(attempt, self._find_responder(attempt.node, address))
 
     def _find_responder(self, node_name: str, address: str) -> str | None:
         """Returns the node that really responded to the client's latest request, or None if that is unknown.
@@ -730,10 +730,10 @@ def _call_operation_method(system: System, request: OperationRequest, connection
     """Calls the adapter's method for an operation, such as `write`, and returns its result.
 
     Arguments are normally converted to strings. Those of user-defined operations may keep their types (see
-    `bind_values`).
+    `bind_arguments_to_adapter_method`).
     """
     method, value = getattr(system, _method_name(request)), request.value
-    if call_with_values := bind_values(method, connection, request):
+    if call_with_values := bind_arguments_to_adapter_method(method, connection, request):
         return call_with_values()
     if request.f == "transact":  # A transaction has no key of its own, because each step names one.
         steps = [[None if part is None else str(part) for part in step] for step in value]
@@ -798,7 +798,7 @@ def _truncate_error(text: str) -> str:
     return text[:MAX_ERROR_LENGTH].encode(errors="replace").decode()
 
 
-def replace_overdue_clients(clients: dict[int, AdapterClient], group: ClientGroup, now: float) -> None:
+def replace_timed_out_clients(clients: dict[int, AdapterClient], group: ClientGroup, now: float) -> None:
     for worker, client in clients.items():
         if completion := client.abandon_if_overdue(now):
             clients[worker] = group.start_client(client.requests)
@@ -811,7 +811,7 @@ def enforce_deadlines(clients: dict[int, AdapterClient], group: ClientGroup, cal
         now = time.monotonic()
         first_overdue_at = min(map(attrgetter("overdue_at"), clients.values()), default=math.inf)
         if first_overdue_at <= now:
-            replace_overdue_clients(clients, group, now)
+            replace_timed_out_clients(clients, group, now)
         # Wake up at the next deadline, but after GRACE_SECONDS at the latest, to notice operations that start during
         # the sleep. That is early enough, because every operation may run for at least GRACE_SECONDS before it is
         # abandoned.

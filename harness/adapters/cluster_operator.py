@@ -21,7 +21,7 @@ import msgspec
 from splitbrain.harness.adapters.custom_fault_api import (
     CustomFaultDeclaration,
     CustomFaultStep,
-    format_custom_fault_method,
+    format_custom_fault_method_name,
 )
 from splitbrain.harness.adapters.validate_operation_results import normalize_value, stringify_bytes_and_big_ints
 from splitbrain.harness.cluster import Fault
@@ -165,7 +165,7 @@ class ClusterOperator:
 
         `CustomFaultRunner.call` describes the result.
         """
-        method = format_custom_fault_method(fault.family, step)
+        method = format_custom_fault_method_name(fault.family, step)
         arguments = (fault.id, fault.parameters.get("seed", 0))
         result: str | None = self._call_adapter_or_raise(node, method, arguments, seconds)
         return result

@@ -63,7 +63,7 @@ class CustomFaultDeclaration(msgspec.Struct, frozen=True):
     has_undo: bool
 
 
-def format_custom_fault_method(name: str, step: CustomFaultStep) -> str:
+def format_custom_fault_method_name(name: str, step: CustomFaultStep) -> str:
     """Returns the name under which the harness calls a method of a custom fault, such as "reshard.do"."""
     return f"{name}.{step}"
 

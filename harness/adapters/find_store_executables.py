@@ -10,11 +10,11 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
-from splitbrain.harness.adapters.client_process_main import ClientStart, locate_node
+from splitbrain.harness.adapters.client_process_main import ClientStart, parse_node_address_into_location
 from splitbrain.harness.adapters.client_process_pool import ClientProcess
 from splitbrain.harness.adapters.loader import AdapterCapabilities, AdapterChoice, AdapterError
 from splitbrain.harness.process.clean_up_orphan_processes import temp_folder_prefix
-from splitbrain.harness.topology import number_nodes
+from splitbrain.harness.topology import generate_node_names
 
 NODE_COUNT = 3
 COMMAND_TIMEOUT_SECONDS = 10.0
@@ -26,10 +26,10 @@ def find_files_in_start_commands(choice: AdapterChoice, capabilities: AdapterCap
     The adapter is asked for the command of one node of each kind (role), without starting a cluster. If the adapter
     fails to return a command, that command is skipped.
     """
-    topology = capabilities.describe_topology(number_nodes(NODE_COUNT))
+    topology = capabilities.describe_topology(generate_node_names(NODE_COUNT))
     with tempfile.TemporaryDirectory(prefix=temp_folder_prefix()) as folder:
         nodes = tuple(
-            locate_node(topology, name, f"127.0.0.{number}", f"{folder}/{name}/data")
+            parse_node_address_into_location(topology, name, f"127.0.0.{number}", f"{folder}/{name}/data")
             for number, name in enumerate(topology.node_ids, start=1)
         )
         for node in nodes:

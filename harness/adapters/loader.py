@@ -41,7 +41,7 @@ from splitbrain.harness.adapters.locate_adapter_errors import (
     locate_method,
 )
 from splitbrain.harness.adapters.randomized_settings import choose_random_setting_values, extract_option_names
-from splitbrain.harness.adapters.roles import RoleDefaults, RoleError, declares_roles, lay_out_roles
+from splitbrain.harness.adapters.roles import RoleDefaults, RoleError, declares_roles, assign_node_names_to_roles
 from splitbrain.harness.topology import UNNAMED_ROLE, RoleLayout, Topology
 from splitbrain.harness.util.errors import UsageError
 
@@ -200,7 +200,7 @@ def load_adapter(choice: AdapterChoice) -> System:
     return system
 
 
-def create_adapter_for_other_build(system: System, choice: AdapterChoice) -> System:
+def create_adapter_for_upgrade_test(system: System, choice: AdapterChoice) -> System:
     """Creates a second instance of an adapter's class, to start another version of the store in an upgrade test."""
     other_system = type(system)()
     _configure_adapter(other_system, choice)
@@ -394,7 +394,7 @@ def _read_role_declarations(system: System, role_counts: Mapping[str, int]) -> d
         defaults = RoleDefaults(system.port, system.run_as, system.durable, system.fails_fast, has_leader)
         # With Docker Compose, the nodes of each role depend on the Compose file. The harness fills them in later, after
         # it has loaded that file.
-        roles = () if compose else lay_out_roles(system.roles, role_counts, defaults)
+        roles = () if compose else assign_node_names_to_roles(system.roles, role_counts, defaults)
     except RoleError as error:
         raise AdapterError(f"{adapter_name}.{error}") from error
     faults = getattr(system, "faults", None)
@@ -431,7 +431,7 @@ def _mentions_roles(system: System) -> bool:
     return any(b"Role(" in Path(source).read_bytes() for source in sources)
 
 
-def load_and_prepare(choice: AdapterChoice) -> LoadResult:
+def load_adapter_and_call_prepare(choice: AdapterChoice) -> LoadResult:
     """Loads an adapter in this process and calls its `prepare`. Raises `AdapterError`, or any error of `prepare`."""
     return _apply_options_and_prepare(load_adapter(choice), choice)
 

@@ -11,7 +11,7 @@ import msgspec
 
 from splitbrain.harness.adapters.compose_declaration import ComposeDeclaration
 from splitbrain.harness.adapters.loader import AdapterCapabilities, AdapterChoice
-from splitbrain.harness.adapters.roles import Role, RoleDefaults, RoleError, lay_out_roles
+from splitbrain.harness.adapters.roles import Role, RoleDefaults, RoleError, assign_node_names_to_roles
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.compose.deployment import Deployment, Instance
 from splitbrain.harness.compose.load_project import load_project
@@ -56,7 +56,7 @@ def prepare_compose_adapter(
         capabilities.port, "", capabilities.durable, capabilities.fails_fast, capabilities.has_leader
     )
     try:
-        layouts, instances = assign_services(project, declaration, choice.role_counts, defaults)
+        layouts, instances = assign_compose_services_to_roles(project, declaration, choice.role_counts, defaults)
     except RoleError as error:
         raise ClusterError(f"{capabilities.name}.{error}") from error
     with contextlib.closing(connect_to_engine()) as engine:
@@ -95,7 +95,7 @@ def _format_variable(value: object) -> str:
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 
-def assign_services(
+def assign_compose_services_to_roles(
     project: Project, declaration: ComposeDeclaration, role_counts: Mapping[str, int], defaults: RoleDefaults
 ) -> tuple[tuple[RoleLayout, ...], tuple[Instance, ...]]:
     """Groups the services of a Compose project into roles (kinds of nodes).
@@ -118,7 +118,7 @@ def assign_services(
                 raise RoleError(f"roles[{name!r}] has the name of a service that is not among its `services`")
             roles[name] = Role(port=NO_PORT, services=(name,))
     roles = {name: _complete_role(project, name, role) for name, role in roles.items()}
-    layouts = lay_out_roles(roles, role_counts, defaults)
+    layouts = assign_node_names_to_roles(roles, role_counts, defaults)
     nodes = [node for layout in layouts for node in _list_nodes(project, roles[layout.name].services, layout.nodes)]
     one_shot_instances = [
         Instance(name if service.replica_count == 1 else f"{name}-{replica}", name, replica, is_node=False)

@@ -39,24 +39,24 @@ class Responder(msgspec.Struct, frozen=True):
     node: str
 
 
-def get_history_node(attempt: OperationAttempt) -> str:
+def get_node_recorded_in_history(attempt: OperationAttempt) -> str:
     """Returns the node name that the history records for this request, or "" if the node is unknown."""
     if attempt.served_by == UNKNOWN_NODE:
         return ""
     return attempt.served_by or attempt.node
 
 
-def add_responder(attempt: OperationAttempt, responder: str | None) -> OperationAttempt:
+def record_responding_node(attempt: OperationAttempt, responder: str | None) -> OperationAttempt:
     """Returns `attempt` with a note that the node `responder` served it, unless the history already names that node.
 
     `responder` is None if it is unknown which node served the request.
     """
-    if responder == get_history_node(attempt):
+    if responder == get_node_recorded_in_history(attempt):
         return attempt
     return msgspec.structs.replace(attempt, body={**attempt.body, RESPONDER_KEY: responder or ""})
 
 
-def get_corrected_responder(attempts: Sequence[OperationAttempt]) -> str | None:
+def get_actual_responding_node(attempts: Sequence[OperationAttempt]) -> str | None:
     """Returns the node that really responded to an operation, if the history shows a different node for it.
 
     Returns "" if the responding node is unknown, and None if there is nothing to correct.

@@ -77,7 +77,7 @@ def declares_roles(value: object) -> bool:
     return isinstance(value, Mapping) and any(isinstance(role, Role) for role in value.values())
 
 
-def lay_out_roles(
+def assign_node_names_to_roles(
     roles: Mapping[str, Role], counts: Mapping[str, int], defaults: RoleDefaults
 ) -> tuple[RoleLayout, ...]:
     """Validates the declared roles, and names their nodes. `counts` holds the user's `--nodes ROLE=COUNT`.

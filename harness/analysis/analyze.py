@@ -38,7 +38,7 @@ from splitbrain.harness.analysis.raft.consensus_properties import (
     MINORITY_WRITE_RULE,
     ConsensusProperty,
     evaluate_consensus_properties,
-    find_minority_write,
+    find_write_acked_by_minority,
 )
 from splitbrain.harness.analysis.raft.disk_comparison import NOTHING_COMMITTED, DiskComparison, RaftLogs, compare_disks
 from splitbrain.harness.analysis.raft.invariants import RaftCheck, check_raft_events
@@ -106,7 +106,7 @@ def analyze_run(log: RunLog, print_message: Callable[[str], None] = lambda _: No
         disks, raft_logs = _compare_node_disks(log, raft)
     if disks is not None:
         log.findings += disks.findings
-    if ExtraCheck.MAJORITY_WRITES in extra_checks and (evidence := find_minority_write(log)):
+    if ExtraCheck.MAJORITY_WRITES in extra_checks and (evidence := find_write_acked_by_minority(log)):
         log.findings.append(Finding(Outcome.VIOLATION, Check.INVARIANT, MINORITY_WRITE_RULE, evidence=evidence))
     log.findings += find_logged_errors(log, [*log.findings_of_checks(Check.ASSERTION), *findings_for_node_exits(log)])
 

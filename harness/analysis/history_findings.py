@@ -26,7 +26,7 @@ from splitbrain.harness.analysis.final_state import LATE_UPDATE, drop_reads_befo
 from splitbrain.harness.analysis.findings import MISSED_UPDATE, Finding
 from splitbrain.harness.analysis.pass_criteria import ADVICE_LOWER_RATE
 from splitbrain.harness.analysis.run_log import RunLog
-from splitbrain.harness.analysis.stale_read_roles import UNKNOWN_ROLE, NodeRoles, deduplicate_roles_by_root_cause
+from splitbrain.harness.analysis.stale_read_roles import UNKNOWN_ROLE, NodeRoles, pick_one_role_per_stale_read_bug
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.text import format_count
 from splitbrain.harness.util.units import SECOND
@@ -158,11 +158,11 @@ def _split_stale_reads_by_role(finding: Finding, stale_reads: list[ServedOperati
     """Splits a finding about stale reads by the role of the node that served each read, such as leader or follower.
 
     Stale reads from different roles usually come from different bugs, so each role gets its own finding.
-    `deduplicate_roles_by_root_cause` drops a role if its stale reads probably have the same cause as another role's.
+    `pick_one_role_per_stale_read_bug` drops a role if its stale reads probably have the same cause as another role's.
     """
     roles = NodeRoles(log)
     read_roles = [roles.role_during(read.node, read.invocation["t"], read.end_ns) for read in stale_reads]
-    for index, role in enumerate(deduplicate_roles_by_root_cause(read_roles or [UNKNOWN_ROLE])):
+    for index, role in enumerate(pick_one_role_per_stale_read_bug(read_roles or [UNKNOWN_ROLE])):
         # For the first role, reuse the checker's explanation of the stale read, if there is one. For every other role,
         # describe one of its stale reads as an example.
         if index == 0 and finding.evidence:

@@ -214,7 +214,7 @@ def _find_cause_in_message(message: str) -> str | None:
     return max(matches)[1] if matches else None
 
 
-def upgrade_signature(signature: str) -> str:
+def migrate_legacy_failure_signature(signature: str) -> str:
     """Converts a failure label (signature) from an earlier release to the current form, `rule/cause`.
 
     For example, "a stale read" becomes "stale-read". A label that is already current is returned unchanged.
@@ -223,7 +223,7 @@ def upgrade_signature(signature: str) -> str:
         return RULE_BY_OLD_SIGNATURE[signature]
     prefix, colon, rest = signature.partition(": ")
     if rest in RULE_BY_OLD_SIGNATURE or rest.startswith(("liveness: ", OLD_ASSERTION_SIGNATURE_PREFIX)):
-        return f"{prefix}: {upgrade_signature(rest)}"  # The prefix is the name of the store.
+        return f"{prefix}: {migrate_legacy_failure_signature(rest)}"  # The prefix is the name of the store.
     if signature.startswith(OLD_ASSERTION_SIGNATURE_PREFIX):
         return f"assertion/{NUMBER_OR_ELLIPSIS.sub('#', signature.removeprefix(OLD_ASSERTION_SIGNATURE_PREFIX))}"
     if prefix == "liveness" and colon:
@@ -248,6 +248,6 @@ def _names_a_cause(rule: str, message: str) -> bool:
     return rule in RULES_SIGNED_BY_CAUSE
 
 
-def upgrade_signatures(signatures: Sequence[str]) -> list[str]:
+def migrate_legacy_failure_signatures(signatures: Sequence[str]) -> list[str]:
     """Converts several signatures to the current form, and removes duplicates."""
-    return list(dict.fromkeys(map(upgrade_signature, signatures)))
+    return list(dict.fromkeys(map(migrate_legacy_failure_signature, signatures)))

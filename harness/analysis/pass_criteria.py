@@ -46,7 +46,7 @@ from splitbrain.harness.analysis.run_log import (
 from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.plan import CHAOS
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.aims import expand_fault_name, is_aimed
+from splitbrain.harness.faults.aims import expand_fault_name_per_target, has_target_role_or_node
 from splitbrain.harness.faults.bitrot import BIT_ROT
 from splitbrain.harness.faults.catalog import FAULT_TYPES, NODE_KILLING_TYPES, parse_fault_type_from_name
 from splitbrain.harness.faults.crash import CRASH
@@ -161,10 +161,10 @@ def _can_still_pass(log: RunLog) -> bool:
             return False
     if any(is_final and not criterion.met for criterion, is_final in _criteria_for_load_under_faults(log)):
         return False
-    return not unmet_baseline_criteria(log)
+    return not list_unmet_criteria_before_faults(log)
 
 
-def unmet_baseline_criteria(log: RunLog) -> list[PassCriterion]:
+def list_unmet_criteria_before_faults(log: RunLog) -> list[PassCriterion]:
     """Checks that each kind of operation succeeded often enough before the first fault. Returns the failed checks."""
     return [criterion for criterion in _baseline_load_criteria(log) if not criterion.met]
 
@@ -240,8 +240,8 @@ def _aimed_fault_criteria(log: RunLog) -> dict[str, PassCriterion]:
     )
     criteria = {}
     for name in log.plan.faults:
-        if is_aimed(name, topology):
-            variants = {variant for group in expand_fault_name(name, topology) for variant in group}
+        if has_target_role_or_node(name, topology):
+            variants = {variant for group in expand_fault_name_per_target(name, topology) for variant in group}
             count = sum(effective_variants[parse_fault_type_from_name(name), variant] for variant in variants)
             criteria[name] = _minimum_count_criterion(f"{name} faults that took effect", 1, count, ADVICE_LONGER_RUN)
     return criteria

@@ -95,7 +95,7 @@ def was_elected_during_operation(elected_ns: int, start_ns: int, end_ns: int, ti
     return elected_ns > 0 and start_ns - margin_ns < elected_ns <= end_ns + margin_ns
 
 
-def deduplicate_roles_by_root_cause(roles: Iterable[str]) -> list[str]:
+def pick_one_role_per_stale_read_bug(roles: Iterable[str]) -> list[str]:
     """Returns one node role for each separate bug behind a run's stale reads, the most frequent role first.
 
     `roles` lists who served each stale read. For example, ["follower", "deposed-leader"] gives ["follower"]. One bug

@@ -13,7 +13,7 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.legacy_results import upgrade_signature, upgrade_signatures
+from splitbrain.harness.analysis.legacy_results import migrate_legacy_failure_signature, migrate_legacy_failure_signatures
 from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus, lookup_failure_triage_status
 from splitbrain.harness.reports.format_findings import describe_failure_signature
 from splitbrain.harness.util.stats import Estimate
@@ -114,8 +114,8 @@ def read_campaign_summary(folder: Path) -> CampaignSummary:
     summary = msgspec.json.decode((folder / SUMMARY_FILE).read_bytes(), type=CampaignSummary)
     groups = []
     for group in summary.groups:
-        signature, *others = upgrade_signatures(group.all_signatures)
-        build_signatures = [(build, upgrade_signature(name)) for build, name in group.build_signatures]
+        signature, *others = migrate_legacy_failure_signatures(group.all_signatures)
+        build_signatures = [(build, migrate_legacy_failure_signature(name)) for build, name in group.build_signatures]
         groups.append(replace(group, signature=signature, other_signatures=others, build_signatures=build_signatures))
     return replace(summary, groups=groups, folder=folder.name)
 

@@ -178,11 +178,11 @@ def _find_variants_of_failures(plan: Plan, rows: Sequence[SeedResult]) -> dict[s
     for row in rows:
         if row.signatures and row.signatures[0] not in variants:
             scenario = generate_scenario(replace(plan, seed=row.seed))
-            variants[row.signatures[0]] = count_failure_signatures_under_other_timings(scenario, row.signatures[0])
+            variants[row.signatures[0]] = count_failures_across_timing_seeds(scenario, row.signatures[0])
     return variants
 
 
-def count_failure_signatures_under_other_timings(scenario: Scenario, signature: str) -> dict[str, int]:
+def count_failures_across_timing_seeds(scenario: Scenario, signature: str) -> dict[str, int]:
     """Simulates a failing scenario several more times with different timing, and counts how often each symptom occurs.
 
     A symptom is a label such as `stale-read/follower`. The original failure, `signature`, is counted too.

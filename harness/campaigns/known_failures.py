@@ -17,7 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.failure_signature import signature_matches
-from splitbrain.harness.analysis.legacy_results import RECOVERY_STEPS, upgrade_signatures
+from splitbrain.harness.analysis.legacy_results import RECOVERY_STEPS, migrate_legacy_failure_signatures
 from splitbrain.harness.reports.format_findings import NODE_ROLE_PHRASES, RULE_PHRASES
 from splitbrain.harness.reports.rule_descriptions import RULE_DESCRIPTIONS
 from splitbrain.harness.util.errors import UsageError
@@ -56,7 +56,7 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
         Labels from older releases are converted to the current format.
         """
-        return set(upgrade_signatures([self.signature, *self.also]))
+        return set(migrate_legacy_failure_signatures([self.signature, *self.also]))
 
     def overlaps_with(self, other: KnownFailure) -> bool:
         """Returns whether two entries in the list of known failures describe the same failure.

@@ -24,7 +24,7 @@ from splitbrain.harness.config.plan import (
     Plan,
     mark_explicit_fields,
     parse_seed_range,
-    with_workloads,
+    copy_plan_with_workloads,
 )
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.rerun_command import describe_non_default_fields
@@ -32,7 +32,7 @@ from splitbrain.harness.failures.portable_paths import rebase_file_paths
 from splitbrain.harness.failures.replay_scenario_loader import load_replay_source
 from splitbrain.harness.faults.catalog import expand_short_fault_name
 from splitbrain.harness.run_dir import relative_to_cwd
-from splitbrain.harness.runner.simulate_git_revision import differs_from_loaded_revision
+from splitbrain.harness.runner.simulate_git_revision import is_build_from_other_git_revision
 from splitbrain.harness.util.errors import UsageError
 
 MAX_JOBS = 100_000
@@ -72,7 +72,7 @@ class Cell(msgspec.Struct, frozen=True):
         A batch runs the store's code from the current process. So a build from another git revision cannot use batches.
         """
         has_many_seeds = self.fresh or self.plan.block > 1
-        return self.plan.cluster == "sim" and has_many_seeds and not differs_from_loaded_revision(self.plan.build)
+        return self.plan.cluster == "sim" and has_many_seeds and not is_build_from_other_git_revision(self.plan.build)
 
     @property
     def seeds_per_job(self) -> int:
@@ -197,7 +197,7 @@ def _expand_matrix(matrix: Matrix, base: Path) -> Iterator[Plan]:
             out="",
             **numeric_fields,
         )
-        plan = with_workloads(plan, _split_comma_list(rebase_file_paths(workloads, base, Path())))
+        plan = copy_plan_with_workloads(plan, _split_comma_list(rebase_file_paths(workloads, base, Path())))
         yield mark_explicit_fields(plan, explicit_fields)
 
 

@@ -20,7 +20,7 @@ from splitbrain.harness.clusters.compose_startup import ComposeStartup
 from splitbrain.harness.clusters.container_node import ContainerSpec
 from splitbrain.harness.clusters.docker_cluster import DockerBackend, open_docker_cluster
 from splitbrain.harness.compose import resolve_service_names
-from splitbrain.harness.compose.create_mounts import RunMounts, take_ownership
+from splitbrain.harness.compose.create_mounts import RunMounts, chown_folders_to_current_user
 from splitbrain.harness.compose.deployment import Instance
 from splitbrain.harness.compose.host_names import format_hosts_file
 from splitbrain.harness.compose.translate_service import ServiceTranslator
@@ -161,7 +161,7 @@ class ComposeBackend(DockerBackend):
         """Makes the current user the owner of the containers' files, so that the user can read and delete them."""
         folders = [temporary_folder, *self.folder.glob("nodes/*/data")]
         try:
-            take_ownership(self.engine, self._ensure_tools_image(), self.run_id, folders)
+            chown_folders_to_current_user(self.engine, self._ensure_tools_image(), self.run_id, folders)
         except RequestException as error:
             raise ClusterError(format_engine_error(error)) from error
 

@@ -30,9 +30,9 @@ from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.faults.crash_at_syscall import (
     CRASH_METHODS,
     SYSCALL_TIMEOUT_SECONDS,
-    build_syscall_trap_for_crash,
+    build_syscall_breakpoint_for_crash,
 )
-from splitbrain.harness.faults.describe_crash import FIRST_START_ADVICE, Crash, crashes_to_parameters, describe_crashes
+from splitbrain.harness.faults.describe_crash import FIRST_START_ADVICE, Crash, encode_crashes_as_fault_parameters, describe_crashes
 from splitbrain.harness.faults.fault_type import shuffled_copy
 from splitbrain.harness.faults.targets import resolve_targets
 from splitbrain.harness.faults.validate_crash_parameters import validate_crash_parameters
@@ -120,7 +120,7 @@ class FirstStartCrash(FirstStart):
 
     def arm_crash_trap(self, disks: Disks | None) -> None:
         if disks is not None and not self._is_skipped:
-            disks.arm_trap(self._node, build_syscall_trap_for_crash(self._choice, CRASH_KIND))
+            disks.arm_trap(self._node, build_syscall_breakpoint_for_crash(self._choice, CRASH_KIND))
             self._is_armed = True
 
     def crash_and_restart_node(self, context: FaultContext) -> None:
@@ -152,7 +152,7 @@ class FirstStartCrash(FirstStart):
 
     def add_to_schedule(self, log: RunLog) -> None:
         if self._crash is not None:
-            parameters = {**self._fault.parameters, **crashes_to_parameters([self._crash])}
+            parameters = {**self._fault.parameters, **encode_crashes_as_fault_parameters([self._crash])}
             pinned_fault = msgspec.structs.replace(self._fault, parameters=parameters)
             log.schedule = (pinned_fault, *(other for other in log.schedule if other.id != pinned_fault.id))
 
@@ -168,7 +168,7 @@ class FirstStartCrash(FirstStart):
             log.failed_starts[self._node] = self._failed_start
             log.unresponsive_nodes = [(workload, self._node) for workload in log.plan.workloads]
         elif log.findings_of_checks(Check.INFRASTRUCTURE_ERROR):
-            cause = describe_crashes(self._node, crashes_to_parameters([self._crash]))
+            cause = describe_crashes(self._node, encode_crashes_as_fault_parameters([self._crash]))
             log.add_infrastructure_error(f"before that, {cause}; {FIRST_START_ADVICE}")
 
     def _restart_after_crash(self, node: ClusterNode, context: FaultContext) -> None:
@@ -177,7 +177,7 @@ class FirstStartCrash(FirstStart):
             # Record the node's file system calls without stopping the node at any of them. The start-up counts as
             # finished once the node is serving and no new kinds of call appear.
             context.disks.arm_trap(
-                self._node, build_syscall_trap_for_crash(CrashChoice(NodePhase.FIRST_START, {}), CRASH_KIND)
+                self._node, build_syscall_breakpoint_for_crash(CrashChoice(NodePhase.FIRST_START, {}), CRASH_KIND)
             )
             node.start()
             self._await_trap_or_startup(node, context.disks)

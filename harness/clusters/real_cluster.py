@@ -16,7 +16,7 @@ import msgspec
 
 from splitbrain.harness.adapters.admin_method_calls import OperatorCalls
 from splitbrain.harness.adapters.catalog import PreparedAdapter
-from splitbrain.harness.adapters.client_process_main import locate_node
+from splitbrain.harness.adapters.client_process_main import parse_node_address_into_location
 from splitbrain.harness.adapters.client_process_pool import ClientProcesses
 from splitbrain.harness.adapters.loader import AdapterError
 from splitbrain.harness.cluster import (
@@ -185,7 +185,7 @@ class RealCluster:
         for index, name in enumerate(self.node_ids):
             self.client_addresses[name] = backend.address_of_host(FIRST_CLIENT_OCTET + index)
             address = backend.address_of_host(FIRST_NODE_OCTET + index)
-            locations.append(locate_node(self.topology, name, address, str(backend.create_data_folder(name))))
+            locations.append(parse_node_address_into_location(self.topology, name, address, str(backend.create_data_folder(name))))
         with (backend.folder / "adapter.log").open("ab") as log:
 
             def start_client_process(node: str, arguments: Sequence[str], pipes: tuple[int, int]) -> ProcessHandle:

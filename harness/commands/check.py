@@ -74,7 +74,7 @@ from splitbrain.harness.commands.terminal_output import (
 from splitbrain.harness.reports.format_findings import split_explanation_into_short_lines
 from splitbrain.harness.run_dir import DISK_FULL_ERRNOS, ResultsWriteError
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.files import path_to_text
+from splitbrain.harness.util.files import format_path_as_text
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import EscapingConsole
 from splitbrain.harness.util.text import format_count
@@ -221,7 +221,7 @@ def _check_several_histories(histories: list[HistoryToCheck], settings: CheckSet
     verdicts: list[str] = []
     interrupted = has_unreadable_file = False
     for file, workload in histories:
-        identity = {"file": path_to_text(file)}
+        identity = {"file": format_path_as_text(file)}
         if workload is not None:
             identity["workload"] = workload
         try:

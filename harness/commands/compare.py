@@ -51,7 +51,7 @@ from splitbrain.harness.config.plan import (
     Plan,
     mark_explicit_fields,
     parse_seed_range,
-    with_workloads,
+    copy_plan_with_workloads,
 )
 from splitbrain.harness.faults.catalog import expand_short_fault_name
 from splitbrain.harness.outcome import Outcome
@@ -141,7 +141,7 @@ def run_cli_command(
         skip_adapter_check=skip_adapter_check,
     )
     plan = mark_explicit_fields(
-        with_workloads(plan, split_comma_option(workload)), find_settings_given_by_user(context)
+        copy_plan_with_workloads(plan, split_comma_option(workload)), find_settings_given_by_user(context)
     )
     if rate is None:
         # A rate of 0 means "choose the request rate from each build's measured throughput". Only some comparisons

@@ -15,7 +15,7 @@ import msgspec
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.commands.client_templates import write_client_template
 from splitbrain.harness.commands.terminal_output import print_plain
-from splitbrain.harness.compose.guess_roles import RoleGuess, guess_dashboards, guess_one_shots, guess_roles
+from splitbrain.harness.compose.guess_roles import RoleGuess, guess_dashboards, guess_run_once_services, guess_roles
 from splitbrain.harness.compose.load_project import load_project
 from splitbrain.harness.compose.project_model import Project
 from splitbrain.harness.compose.run_compose_program import ComposeSource
@@ -104,7 +104,7 @@ def _describe_compose_project(given_files: Sequence[Path], adapter_path: Path) -
     if reasons_to_skip.keys() >= complete.project.services.keys():
         complete.require_supported()
     loaded = load_project(source, reasons_to_skip) if reasons_to_skip else complete
-    one_shots = guess_one_shots(loaded.project)
+    one_shots = guess_run_once_services(loaded.project)
     all_one_shots = sorted({*one_shots, *loaded.project.find_awaited_one_shots()})
     roles = guess_roles(loaded.project, all_one_shots, _inspect_available_images(loaded.project))
     if not roles:

@@ -35,7 +35,7 @@ from splitbrain.harness.reports.run_report import VISUALISER_FILE
 from splitbrain.harness.reports.violation_causes import explain_violation_causes
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.runner.run_result import RunResult, sum_faults_of_conclusive_runs
-from splitbrain.harness.sim.coverage.counters import Coverage, coverage_rows
+from splitbrain.harness.sim.coverage.counters import Coverage, build_coverage_table_rows
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.text import PROPERTY_STATUS_LABELS, format_count, join_with_and
 
@@ -156,7 +156,7 @@ def print_simulator_coverage(coverage: Coverage, *, list_probes: bool) -> None:
 
     With `list_probes`, also prints a table that shows how often each situation occurred.
     """
-    rows = coverage_rows(coverage)
+    rows = build_coverage_table_rows(coverage)
     hit_rows = [row for row in rows if row.hits]
     summary = f"{len(hit_rows)} of {len(rows)} situations of the protocol were reached"
     if not list_probes:

@@ -130,10 +130,10 @@ def run_cli_command(
     shipped = {path.stem.replace("-", ":", 1): path for path in sorted(PUBLISHED_REPORTS_FOLDER.glob("*.toml"))}
     if not report:
         for name, path in shipped.items():
-            print_plain(f"{name:<32} {read_published_report(path).title}")
+            print_plain(f"{name:<32} {read_published_bug_report(path).title}")
         return
     path = Path(report) if report.endswith(".toml") else shipped[require_known_name("report", report, shipped)]
-    published = read_published_report(path)
+    published = read_published_bug_report(path)
     common_options = [f"--out={out}"]
     if cluster:
         common_options.append(f"--cluster={cluster}")
@@ -172,7 +172,7 @@ def _decide_overall_outcome(results: list[ClaimResult]) -> Outcome:
     return Outcome.PASS
 
 
-def read_published_report(path: Path) -> PublishedReport:
+def read_published_bug_report(path: Path) -> PublishedReport:
     try:
         return msgspec.toml.decode(path.read_bytes(), type=PublishedReport)
     except (OSError, msgspec.DecodeError) as error:

@@ -55,7 +55,7 @@ from splitbrain.harness.commands.run_options import (
     SystemOption,
     TimeOption,
     WorkloadOption,
-    find_given_options,
+    list_options_given_on_command_line,
     find_settings_given_by_user,
 )
 from splitbrain.harness.commands.terminal_output import (
@@ -68,7 +68,7 @@ from splitbrain.harness.commands.terminal_output import (
     split_comma_option,
 )
 from splitbrain.harness.config.node_counts import parse_node_counts
-from splitbrain.harness.config.plan import MAX_SEEDS, Plan, mark_explicit_fields, parse_seed_range, with_workloads
+from splitbrain.harness.config.plan import MAX_SEEDS, Plan, mark_explicit_fields, parse_seed_range, copy_plan_with_workloads
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.demos.bank import BANK_WORKLOAD, BUGGY_BANK_BUILD, WITHDRAWALS, run_bank_demo
 from splitbrain.harness.failures.schedule_file import load_fault_schedule_into_plan
@@ -77,7 +77,7 @@ from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.run_dir import ResultsWriteError, require_writable_results_dir
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult
-from splitbrain.harness.runner.simulate_git_revision import differs_from_loaded_revision, run_command_with_git_revision
+from splitbrain.harness.runner.simulate_git_revision import is_build_from_other_git_revision, run_command_with_git_revision
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import make_progress_reporter
@@ -138,8 +138,8 @@ def run_cli_command(
     json: JsonOption = False,
 ) -> None:
     if story:
-        _run_bank_demo_and_exit(find_given_options(context), workload, json=json)
-    _reject_conflicting_options(find_given_options(context), cluster, schedule)
+        _run_bank_demo_and_exit(list_options_given_on_command_line(context), workload, json=json)
+    _reject_conflicting_options(list_options_given_on_command_line(context), cluster, schedule)
     budget_seconds = parse_budget_seconds(budget)
     node_counts = parse_node_counts(nodes)
     plan = Plan(
@@ -165,7 +165,7 @@ def run_cli_command(
         skip_adapter_check=skip_adapter_check,
     )
     plan = mark_explicit_fields(
-        with_workloads(plan, split_comma_option(workload)), find_settings_given_by_user(context)
+        copy_plan_with_workloads(plan, split_comma_option(workload)), find_settings_given_by_user(context)
     )
     plan = validate_plan(load_fault_schedule_into_plan(plan, schedule) if schedule else plan)
     if seeds is None and budget is None:
@@ -242,7 +242,7 @@ def _search_seeds_and_exit(
     plan: Plan, seeds: range, budget_seconds: float | None, *, json: bool, list_probes: bool
 ) -> NoReturn:
     """Simulates many seeds without writing files, and then reruns the first failing seed to save its results."""
-    if differs_from_loaded_revision(plan.build):
+    if is_build_from_other_git_revision(plan.build):
         raise typer.Exit(run_command_with_git_revision(plan.build, sys.argv[1:]))
     require_writable_results_dir(Path(plan.out))
     search = search_for_failing_seed(plan, seeds, budget_seconds, make_progress_reporter())

@@ -154,7 +154,7 @@ BankDemoOption = Annotated[
 FolderNameOption = Annotated[str, typer.Option(help="The folder below --out for this run.")]
 
 
-def find_given_options(context: typer.Context) -> set[str]:
+def list_options_given_on_command_line(context: typer.Context) -> set[str]:
     """Returns the names of the parameters that the user has given on the command line."""
     sources = {name: context.get_parameter_source(name) for name in context.params}
     return {name for name, source in sources.items() if source is not None and source.name == "COMMANDLINE"}
@@ -165,7 +165,7 @@ def find_settings_given_by_user(context: typer.Context) -> set[str]:
 
     Neither the random settings of `--faults chaos` nor the defaults of a store's adapter may override these.
     """
-    given_options = find_given_options(context)
+    given_options = list_options_given_on_command_line(context)
     fields = given_options & {*FIELDS_DRAWN_BY_CHAOS, "faults"}
     if "=" in context.params.get("nodes", ""):
         # `--nodes app=3` sets the count of one role. It does not fix the total number of nodes.

@@ -26,7 +26,7 @@ from splitbrain.harness.reports.counterexample import (
     build_counterexample_table_rows,
     describe_violation_context,
 )
-from splitbrain.harness.reports.fault_coverage_text import describe_coverage_map
+from splitbrain.harness.reports.fault_coverage_text import summarize_faults_tried_so_far
 from splitbrain.harness.reports.outcome_explanation import explain_outcome, get_recorded_run_outcome
 from splitbrain.harness.reports.rule_descriptions import find_violated_rule
 from splitbrain.harness.reports.run_loader import RunFiles, read_run
@@ -82,7 +82,7 @@ def run_cli_command(run: RunArgument = "latest", out: ResultsOption = "results",
     if outcome == Outcome.PASS:
         print_lines_with_label("never hit", *describe_roles_never_hit(files.metadata.get("faults_by_role", {})))
     if coverage := files.coverage:
-        print_lines_with_label("coverage", *describe_coverage_map(coverage))
+        print_lines_with_label("coverage", *summarize_faults_tried_so_far(coverage))
     _print_counterexample(build_counterexample_table_rows(files))
     for fact in describe_violation_context(files):
         print_plain(f"{fact.name.lower():<18}  {fact.description}")

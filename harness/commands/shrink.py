@@ -23,7 +23,7 @@ from splitbrain.harness.driver.scenario import encode_scenario
 from splitbrain.harness.failures.bug_report import adapter_folder, write_bug_report
 from splitbrain.harness.failures.replay_scenario_loader import SCENARIO_FILE, ReplaySource, load_replay_source
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
-from splitbrain.harness.failures.shrink_real import obtain_failed_run, shrink_real_run
+from splitbrain.harness.failures.shrink_real import find_or_reproduce_failed_run, shrink_real_run
 from splitbrain.harness.failures.shrink_sim import ShrinkResult, shrink_simulated_run
 from splitbrain.harness.failures.validate_scenario import require_builtin_store
 from splitbrain.harness.run_dir import require_writable_results_dir
@@ -116,7 +116,7 @@ def write_bug_report_and_exit(
     """
     scenario, plan = source.scenario, source.scenario.plan
     require_writable_results_dir(Path(out) if out else adapter_folder(plan))
-    failed_run = obtain_failed_run(source, results, make_progress_reporter())
+    failed_run = find_or_reproduce_failed_run(source, results, make_progress_reporter())
     if only_measure and not source.scenario_path.is_file():
         # No operations are removed here, so the run's seed can generate the same list of operations again. The scenario
         # therefore does not need to store that list.

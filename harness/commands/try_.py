@@ -11,11 +11,11 @@ from splitbrain.harness.adapter_check.result_cache import check_adapter_and_cach
 from splitbrain.harness.adapter_check.run_conformance_checks import DEFAULT_NODE_COUNT, AdapterCheckResult
 from splitbrain.harness.adapters.catalog import prepare_adapter
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.commands.run_options import NodesOption, SetOption, find_given_options
+from splitbrain.harness.commands.run_options import NodesOption, SetOption, list_options_given_on_command_line
 from splitbrain.harness.commands.terminal_output import JsonOption, make_stdout_console, print_json, print_plain
 from splitbrain.harness.config.node_counts import map_roles_to_counts, parse_node_counts, require_counts_fit_roles
 from splitbrain.harness.config.plan_validation import validate_node_count
-from splitbrain.harness.runner.cluster_lifecycle import CLUSTER_OPENERS, choose_cluster_opener
+from splitbrain.harness.runner.cluster_lifecycle import CLUSTER_OPENERS, choose_cluster_start_function
 from splitbrain.harness.util.errors import require_known_name
 from splitbrain.harness.util.progress import make_progress_reporter
 from splitbrain.harness.util.text import format_count
@@ -53,7 +53,7 @@ def run_cli_command(
     nodes: NodesOption = str(DEFAULT_NODE_COUNT),
     json: JsonOption = False,
 ) -> None:
-    node_counts = parse_node_counts(nodes if "nodes" in find_given_options(context) else None)
+    node_counts = parse_node_counts(nodes if "nodes" in list_options_given_on_command_line(context) else None)
     node_count = node_counts.total_or(DEFAULT_NODE_COUNT)
     validate_node_count(node_count)
     log_message = make_progress_reporter().print_message
@@ -63,7 +63,7 @@ def run_cli_command(
         system, build, settings, log_message, tuple(options), role_counts=map_roles_to_counts(node_counts.by_role)
     )
     require_counts_fit_roles(node_counts, adapter.capabilities.roles)
-    open_cluster = choose_cluster_opener(cluster, adapter)
+    open_cluster = choose_cluster_start_function(cluster, adapter)
     try:
         # A Maelstrom program implements only one workload, so its adapter needs the workload's name. Other adapters
         # ignore this setting.

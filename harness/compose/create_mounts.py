@@ -63,7 +63,7 @@ class RunMounts:
             # results of this run and of earlier runs.
             excluded = {*originals, self._run_folder, self._run_folder.parent, self._temporary_folder}
             try:
-                copy_with_owners(storage.original, path, excluded - {storage.original})
+                copy_tree_preserving_ownership(storage.original, path, excluded - {storage.original})
             except OSError as error:
                 raise ClusterError(
                     f"{storage.original} is mounted for writing, and cannot be copied: {error}."
@@ -166,7 +166,7 @@ class RunMounts:
             remove_container(engine, container["Id"])
 
 
-def take_ownership(engine: Engine, python_image: str, run_id: str, folders: Sequence[Path]) -> None:
+def chown_folders_to_current_user(engine: Engine, python_image: str, run_id: str, folders: Sequence[Path]) -> None:
     """Makes the current user the owner of all files in these folders. Raises the errors of the Docker SDK.
 
     Changing the owner needs root, so it is done in a container.
@@ -201,7 +201,7 @@ def _is_run_folder(folder: Path) -> bool:
     return RUN_FOLDER_NAME.match(folder.name) is not None
 
 
-def copy_with_owners(source: Path, destination: Path, emptied: Collection[Path]) -> None:
+def copy_tree_preserving_ownership(source: Path, destination: Path, emptied: Collection[Path]) -> None:
     """Copies a file or a folder, keeping modes and times. Owners are kept too if the harness runs as root.
 
     The folders listed in `emptied`, and the results folders of test runs, are copied without their contents. Sockets,

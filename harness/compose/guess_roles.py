@@ -74,7 +74,7 @@ def guess_dashboards(project: Project) -> list[str]:
     return dashboards if len(dashboards) < len(project.services) else []
 
 
-def guess_one_shots(project: Project) -> list[str]:
+def guess_run_once_services(project: Project) -> list[str]:
     """Guesses which services run once and then exit, such as a database migration.
 
     If another service waits for a service to complete, no guess is needed. Such a service is not returned.

@@ -54,7 +54,7 @@ def list_hosts_entries(deployment: Deployment, addresses: Mapping[Instance, str]
     ]
 
 
-def list_private_hosts_entries(
+def list_links_and_extra_hosts(
     deployment: Deployment, service: Service, addresses: Mapping[Instance, str]
 ) -> Iterator[tuple[str, str]]:
     """Yields (name, address) for the names that only this service knows: its `links` and `extra_hosts`."""
@@ -83,7 +83,7 @@ def format_hosts_file(entries: Sequence[tuple[str, str]], machine_hosts: str) ->
     return "".join(f"{line}\n" for line in lines)
 
 
-def map_fixed_addresses(deployment: Deployment, addresses: Mapping[Instance, str]) -> dict[str, str]:
+def map_static_ips_to_assigned_ips(deployment: Deployment, addresses: Mapping[Instance, str]) -> dict[str, str]:
     """Maps each fixed `ipv4_address` in the Compose file to the address that the container has in this run.
 
     A run cannot use the fixed addresses, because another run or one of the user's networks may be using that subnet.

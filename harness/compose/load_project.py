@@ -11,7 +11,7 @@ from splitbrain.harness.compose.project_model import FileDefinition, Project, Se
 from splitbrain.harness.compose.run_compose_program import (
     ComposeSource,
     list_profiles,
-    read_variable,
+    read_compose_env_variable,
     resolve_compose_file,
 )
 from splitbrain.harness.compose.unsupported_keys import find_unsupported_keys
@@ -102,7 +102,7 @@ def _read_variables(source: ComposeSource, definitions: dict[str, FileDefinition
     completed = dict(definitions)
     for name, definition in definitions.items():
         if definition.environment:
-            content = read_variable(source, definition.environment)
+            content = read_compose_env_variable(source, definition.environment)
             if content is None:
                 raise UsageError(f"{name} in {source.label} needs the variable {definition.environment}: set it")
             completed[name] = msgspec.structs.replace(definition, content=content)

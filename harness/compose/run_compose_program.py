@@ -92,7 +92,7 @@ def list_profiles(source: ComposeSource) -> list[str]:
     return _run_config(source, "--profiles").stdout.split()
 
 
-def read_variable(source: ComposeSource, name: str) -> str | None:
+def read_compose_env_variable(source: ComposeSource, name: str) -> str | None:
     """Returns the value of an environment variable as Compose sees it, including the variables from `.env`."""
     if (value := {**os.environ, **source.variables}.get(name)) is not None:
         return value

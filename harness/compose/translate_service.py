@@ -15,8 +15,8 @@ from splitbrain.harness.compose.host_names import (
     choose_hostname,
     list_host_names,
     list_hosts_entries,
-    list_private_hosts_entries,
-    map_fixed_addresses,
+    list_links_and_extra_hosts,
+    map_static_ips_to_assigned_ips,
     replace_addresses,
 )
 from splitbrain.harness.compose.project_model import Service, Ulimit
@@ -33,7 +33,7 @@ FAIL_FAST_DNS_OPTIONS = ("ndots:1", "timeout:1", "attempts:1")
 NANO_CPUS_PER_CPU = 1_000_000_000
 
 
-def combine_command(service: Service, defaults: ImageDefaults) -> tuple[str, ...]:
+def combine_entrypoint_and_command(service: Service, defaults: ImageDefaults) -> tuple[str, ...]:
     """Returns a container's full command line: the entrypoint, followed by the command.
 
     As in Docker, the image's command is ignored if the service sets its own entrypoint. An empty entrypoint has two
@@ -58,10 +58,10 @@ class ServiceTranslator:
         self.hosts_entries = list_hosts_entries(deployment, addresses)
         self._deployment = deployment
         self._other_hosts = other_hosts
-        self._address_replacements = map_fixed_addresses(deployment, addresses)
+        self._address_replacements = map_static_ips_to_assigned_ips(deployment, addresses)
 
     def build_command(self, instance: Instance) -> tuple[str, ...]:
-        command = combine_command(self._deployment.service_of(instance), self._image_defaults(instance))
+        command = combine_entrypoint_and_command(self._deployment.service_of(instance), self._image_defaults(instance))
         return tuple(map(self._replace_fixed_addresses, command))
 
     def build_environment(self, instance: Instance) -> dict[str, str]:
@@ -109,7 +109,7 @@ class ServiceTranslator:
         return replace_addresses(text, self._address_replacements)
 
     def _translate_name_resolution(self, service: Service) -> dict[str, Any]:
-        private_entries = list_private_hosts_entries(self._deployment, service, self.addresses)
+        private_entries = list_links_and_extra_hosts(self._deployment, service, self.addresses)
         entries = [*private_entries, *self.hosts_entries, *self._other_hosts.items()]
         is_isolated = not service.dns
         return {

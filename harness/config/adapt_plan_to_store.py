@@ -13,12 +13,12 @@ from splitbrain.harness.adapters.consistency_levels import (
     explain_why_workload_is_unsupported,
 )
 from splitbrain.harness.adapters.loader import FALLBACK_METHODS, AdapterCapabilities
-from splitbrain.harness.config.adapter_workloads import with_adapter_workloads
+from splitbrain.harness.config.adapter_workloads import set_plan_workloads_from_adapter
 from splitbrain.harness.config.custom_fault_names import validate_custom_fault_names
 from splitbrain.harness.config.node_counts import require_counts_fit_roles
 from splitbrain.harness.config.plan import CHAOS, EXTERNAL_CLUSTER, Plan
 from splitbrain.harness.config.plan_validation import validate_plan
-from splitbrain.harness.faults.aims import expand_fault_name, is_aimed
+from splitbrain.harness.faults.aims import expand_fault_name_per_target, has_target_role_or_node
 from splitbrain.harness.faults.catalog import (
     FAULT_TYPES,
     NODE_KILLING_TYPES,
@@ -29,7 +29,7 @@ from splitbrain.harness.faults.catalog import (
 )
 from splitbrain.harness.faults.compound.catalog import (
     compound_faults_needing_leader,
-    expand_to_possible_compound_faults,
+    expand_compound_fault_name,
 )
 from splitbrain.harness.faults.disk_errors import DISK
 from splitbrain.harness.faults.power_cut import POWER
@@ -77,7 +77,7 @@ def fit_plan_to_adapter(
     has_default_workloads = plan.workloads == Plan().workloads and "workloads" not in plan.explicit_fields
     chosen = plan
     if has_default_workloads and capabilities.workloads:
-        chosen = with_adapter_workloads(plan, capabilities.workloads)
+        chosen = set_plan_workloads_from_adapter(plan, capabilities.workloads)
     use_defaults = has_default_workloads and not capabilities.workloads
     workloads = _choose_workloads(chosen, capabilities, consistency_model, use_defaults=use_defaults)
 
@@ -173,7 +173,7 @@ def _require_faults_fit_nodes(plan: Plan, faults: Sequence[str], capabilities: A
         if fault_type not in (*SCHEDULABLE_TYPES, *plan.custom_faults):
             continue
         if plan.roles or (colon and rest not in all_variants_of(fault_type)):
-            expand_fault_name(name, topology)
+            expand_fault_name_per_target(name, topology)
             _require_adapter_supports_fault(plan, name, capabilities)
 
 
@@ -247,7 +247,7 @@ def _exclude_power_cuts_from_chaos(
     descriptions = {POWER.name: "power cuts", DISK.name: "failing disks"}
     # Power cuts are off by default for this store, but the user can turn them on by naming `power`. Naming `power:n2`
     # cuts the power of n2 only, and must not turn on random power cuts for the other nodes.
-    unaimed_names = [name for name in faults if not is_aimed(name, topology)]
+    unaimed_names = [name for name in faults if not has_target_role_or_node(name, topology)]
     named_types = {parse_fault_type_from_name(name.removeprefix("-")) for name in unaimed_names}
     excluded_types = [fault_type for fault_type in descriptions if fault_type not in named_types]
     if excluded_types:
@@ -268,7 +268,7 @@ def _expand_compound_faults(plan: Plan, faults: tuple[str, ...], capabilities: A
     if plan.roles:
         return faults  # If the store has several kinds of node, suitable faults are chosen later for each kind.
     unsuitable_types = _list_unsuitable_fault_types(plan.cluster, capabilities)
-    return expand_to_possible_compound_faults(
+    return expand_compound_fault_name(
         faults, unsuitable_types, node_count=plan.nodes, has_leader=capabilities.has_leader
     )
 

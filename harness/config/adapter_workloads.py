@@ -11,24 +11,24 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from splitbrain.harness.adapters.catalog import SHIPPED_ADAPTERS, find_adapter
-from splitbrain.harness.config.plan import Plan, with_workloads
+from splitbrain.harness.config.plan import Plan, copy_plan_with_workloads
 from splitbrain.harness.config.user_workloads import (
     UserWorkloadError,
-    is_from_adapter,
+    is_workload_defined_in_adapter,
     register_adapter_workloads,
 )
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.workloads.catalog import WORKLOADS
 
 
-def with_adapter_workloads(plan: Plan, entries: Iterable[str]) -> Plan:
+def set_plan_workloads_from_adapter(plan: Plan, entries: Iterable[str]) -> Plan:
     """Returns the plan with the given workloads, and loads any that are defined by the store's adapter.
 
     Each entry is a workload's name, or a file path relative to the adapter. Unknown names are kept, so that the caller
     can report them. Raises `UsageError`.
     """
     if plan.system.partition(":")[0] in SHIPPED_ADAPTERS:
-        return with_workloads(plan, list(entries))
+        return copy_plan_with_workloads(plan, list(entries))
     adapter_file = Path(find_adapter(plan.system).file)
     names = [str(adapter_file.parent / entry) if entry.endswith(".py") else entry for entry in entries]
     if any(_may_come_from_adapter(name) for name in names):
@@ -36,7 +36,7 @@ def with_adapter_workloads(plan: Plan, entries: Iterable[str]) -> Plan:
             register_adapter_workloads(adapter_file)
         except UserWorkloadError as error:
             raise UsageError(str(error)) from error
-    return with_workloads(plan, names)
+    return copy_plan_with_workloads(plan, names)
 
 
 def _may_come_from_adapter(name: str) -> bool:
@@ -46,4 +46,4 @@ def _may_come_from_adapter(name: str) -> bool:
         return True
     # A workload that an adapter has defined must be loaded again. An earlier run in this process may have used another
     # adapter, whose workload has the same name.
-    return is_from_adapter(name)
+    return is_workload_defined_in_adapter(name)

@@ -8,13 +8,13 @@ from random import Random
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import FAULT_NAMES_BY_KIND
 from splitbrain.harness.faults.aimed_policy import choose_schedule_policy
-from splitbrain.harness.faults.aims import expand_fault_name
+from splitbrain.harness.faults.aims import expand_fault_name_per_target
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES, all_variants_of, expand_short_fault_name
 from splitbrain.harness.topology import Topology
 from splitbrain.harness.util.errors import UsageError, require_known_name
 
 
-def build_named_fault(
+def build_fault_from_name(
     name: str, topology: Topology, number: int, at_ns: int, until_ns: int, custom_faults: Collection[str] = ()
 ) -> Fault:
     """Builds a fault from a name such as `kill` or `kill:leader`. Raises `UsageError` if there is no such fault.
@@ -30,7 +30,7 @@ def build_named_fault(
         qualified_names = " or ".join(FAULT_NAMES_BY_KIND[fault_type])
         raise UsageError(f"several fault types have the kind {name!r}: choose {qualified_names}")
     if rest and rest not in all_variants_of(fault_type):
-        expand_fault_name(full_name, topology)
+        expand_fault_name_per_target(full_name, topology)
     policy = choose_schedule_policy(fault_type, [full_name], topology)
     nodes = topology.node_ids
     order = tuple(Random(number).sample(nodes, len(nodes)))  # noqa: S311 - not used for security

@@ -15,7 +15,7 @@ from splitbrain.harness.faults.catalog import (
     SCHEDULABLE_TYPES,
     all_variants_of,
 )
-from splitbrain.harness.topology import RoleLayout, Topology, make_uniform_topology, number_nodes
+from splitbrain.harness.topology import RoleLayout, Topology, make_uniform_topology, generate_node_names
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.units import SECOND
 
@@ -155,7 +155,7 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def topology(self) -> Topology:
         if self.roles:
             return Topology(self.roles)
-        return make_uniform_topology(number_nodes(self.nodes), has_leader=self.has_leader)
+        return make_uniform_topology(generate_node_names(self.nodes), has_leader=self.has_leader)
 
     @property
     def node_ids(self) -> tuple[str, ...]:
@@ -276,7 +276,7 @@ def mark_explicit_fields(plan: Plan, fields_set_by_user: Collection[str]) -> Pla
     )
 
 
-def with_workloads(plan: Plan, names: Sequence[str]) -> Plan:
+def copy_plan_with_workloads(plan: Plan, names: Sequence[str]) -> Plan:
     """Returns the plan with these workloads, each given by its name or by its Python file. Raises `UsageError`."""
     workloads: list[str] = []
     for name in names:

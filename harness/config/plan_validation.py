@@ -12,7 +12,7 @@ from splitbrain.harness.adapters.builtin.operation_http_requests import OPERATIO
 from splitbrain.harness.adapters.builtin.resolve_node_builds import validate_build_for_simulator
 from splitbrain.harness.adapters.catalog import BUILTIN, find_adapter
 from splitbrain.harness.adapters.consistency_levels import explain_why_workload_is_unsupported
-from splitbrain.harness.config.adapter_workloads import with_adapter_workloads
+from splitbrain.harness.config.adapter_workloads import set_plan_workloads_from_adapter
 from splitbrain.harness.config.chaos_strategies import STRATEGIES
 from splitbrain.harness.config.custom_fault_names import is_shipped_adapter, may_be_custom_fault
 from splitbrain.harness.config.node_counts import MAX_NODES, require_counts_fit_roles
@@ -28,7 +28,7 @@ from splitbrain.harness.config.plan import (
     parse_cluster_type,
     register_user_workloads,
 )
-from splitbrain.harness.faults.aims import expand_fault_name, is_aimed
+from splitbrain.harness.faults.aims import expand_fault_name_per_target, has_target_role_or_node
 from splitbrain.harness.faults.bitrot import BIT_ROT, REAL_ONLY_KINDS
 from splitbrain.harness.faults.catalog import (
     OPT_IN_VARIANTS,
@@ -54,7 +54,7 @@ def validate_plan(plan: Plan) -> Plan:
         UsageError: A name is unknown, a value is out of range, or two settings contradict each other.
     """
     plan = msgspec.structs.replace(plan, cluster=parse_cluster_type(plan.cluster))
-    plan = with_adapter_workloads(register_user_workloads(plan), plan.workloads)
+    plan = set_plan_workloads_from_adapter(register_user_workloads(plan), plan.workloads)
     for name in plan.workloads:
         _validate_workload(plan, WORKLOADS[require_known_name("workload", name, WORKLOADS)])
     if CHAOS in plan.faults:
@@ -162,7 +162,7 @@ def _validate_aimed_fault(plan: Plan, name: str) -> None:
     The check is skipped for a user's own adapter, because its nodes and roles are not known yet.
     """
     if is_shipped_adapter(plan.system):
-        expand_fault_name(name, plan.topology)
+        expand_fault_name_per_target(name, plan.topology)
 
 
 def _validate_chaos_faults(plan: Plan) -> None:
@@ -211,7 +211,7 @@ def _validate_chaos_faults(plan: Plan) -> None:
 
 def _validate_cluster_size(plan: Plan) -> None:
     for name in plan.faults:
-        if not is_aimed(name, plan.topology) and not plan.roles and not fault_fits_cluster(name, plan.nodes):
+        if not has_target_role_or_node(name, plan.topology) and not plan.roles and not fault_fits_cluster(name, plan.nodes):
             possible = [fault_type for fault_type in SCHEDULABLE_TYPES if fault_fits_cluster(fault_type, plan.nodes)]
             raise UsageError(
                 f"{name} faults need at least {min_nodes_for_fault(name)} nodes, --nodes is {plan.nodes};"

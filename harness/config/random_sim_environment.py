@@ -36,7 +36,7 @@ SHARED_LIMITS_PROBABILITY = 0.3
 DISRUPTIVE_NODE_PROBABILITY = 0.2
 
 
-def draw_random_environment(rng: Random) -> Conditions:
+def draw_network_disk_and_raft_settings(rng: Random) -> Conditions:
     limits = _draw_limits(rng)
     network = NetworkConditions(
         floor=rng.choice((50, 150, 1_000)) * MICROSECOND,

@@ -27,7 +27,7 @@ from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.chaos_strategies import CONTROL_STRATEGY, STRATEGY_WEIGHTS
 from splitbrain.harness.config.random_sim_environment import (
     draw_node_raft_settings,
-    draw_random_environment,
+    draw_network_disk_and_raft_settings,
     has_low_snapshot_threshold,
 )
 from splitbrain.harness.config.random_sim_faults import (
@@ -171,7 +171,7 @@ def _draw_storm_run(rng: Random, overrides: ChaosOverrides) -> ChaosConfig:
         seconds=seconds,
         rate=overrides.get("rate", rng.choice((5, 10, 20, 40, 60))),
         concurrency=overrides.get("concurrency", rng.choice((2, 3, 4, 6, 12))),
-        conditions=draw_random_environment(rng),
+        conditions=draw_network_disk_and_raft_settings(rng),
         faults=tuple(faults),
     )
 
@@ -189,7 +189,7 @@ def _draw_swarm_run(rng: Random, overrides: ChaosOverrides) -> ChaosConfig:
     )
     rate = overrides.get("rate", rng.choice((10, 30, 60, 100)))
     concurrency = overrides.get("concurrency", rng.randint(2, 12))
-    conditions = draw_random_environment(rng)
+    conditions = draw_network_disk_and_raft_settings(rng)
     faults = draw_background_packet_faults(rng, node_ids, seconds)
     faults += draw_timed_faults(rng, node_ids, seconds, fault_types or ("kill",), rng.uniform(0.3, 3.0))
     return ChaosConfig("swarm", node_count, seconds, rate, concurrency, conditions, tuple(faults))

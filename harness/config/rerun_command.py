@@ -7,7 +7,7 @@ import shlex
 import msgspec
 
 from splitbrain.harness.config.plan import EXTERNAL_CLUSTER, EXTERNAL_CLUSTER_OPTION, FIELDS_SET_BY_ADAPTER, Plan
-from splitbrain.harness.config.user_workloads import is_from_adapter, workload_source_file
+from splitbrain.harness.config.user_workloads import is_workload_defined_in_adapter, workload_source_file
 from splitbrain.harness.util.program_name import PROGRAM
 
 # The rerun command has an option for each of these fields, in this order.
@@ -95,7 +95,7 @@ def _find_option_value(plan: Plan, field: str) -> str | None:
         return ",".join(plan.role_counts) or None
     value = getattr(plan, field)
     if field == "workloads" and plan.workload_files:
-        words = (name if is_from_adapter(name) else workload_source_file(name) or name for name in value)
+        words = (name if is_workload_defined_in_adapter(name) else workload_source_file(name) or name for name in value)
         value = tuple(dict.fromkeys(words))
     if field == "cluster" and value == EXTERNAL_CLUSTER:
         value = EXTERNAL_CLUSTER_OPTION

@@ -61,7 +61,7 @@ def register_adapter_workloads(path: Path) -> None:
             register_workload_file(str(path.parent / entry))
 
 
-def is_from_adapter(name: str) -> bool:
+def is_workload_defined_in_adapter(name: str) -> bool:
     """Returns whether a workload was found in an adapter's file."""
     return _source_files_by_workload.get(name) in _adapter_files
 

@@ -14,7 +14,7 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.harness.containers.docker_engine import Engine
-from splitbrain.harness.containers.portable_python import ensure_portable_python, portable_python_command
+from splitbrain.harness.containers.portable_python import copy_host_python_for_containers, portable_python_command
 from splitbrain.harness.disk.syscall_interceptor_client import SOCKET_FILE_NAME
 from splitbrain.harness.process import container_launcher, node_init_process, seccomp_launcher, setuid
 
@@ -58,7 +58,7 @@ def build_container_launch(
     Raises:
         ClusterError: The host's Python, which runs the launcher, cannot be copied.
     """
-    binds = {str(ensure_portable_python(LAUNCHER_MODULES)): {"bind": PYTHON_MOUNT_POINT, "mode": "ro,z"}}
+    binds = {str(copy_host_python_for_containers(LAUNCHER_MODULES)): {"bind": PYTHON_MOUNT_POINT, "mode": "ro,z"}}
     socket_path = ""
     if disk_socket_folder:
         binds[str(disk_socket_folder)] = {"bind": SOCKET_MOUNT_POINT, "mode": "ro,z"}

@@ -40,7 +40,7 @@ class LoadedFiles(msgspec.Struct, frozen=True):
 
 
 def portable_python_command(folder: str, main_module: ModuleType) -> tuple[str, ...]:
-    """Returns the command that runs a module with the copy of Python that `ensure_portable_python` has made."""
+    """Returns the command that runs a module with the copy of Python that `copy_host_python_for_containers` has made."""
     loader = (f"{folder}/{LOADER}", "--library-path", f"{folder}/{LIBRARIES}")
     # UTF-8 mode is turned on, so that Python does not need a codec for the image's locale.
     python = (f"{folder}/{INTERPRETER}", "-I", "-S", "-X", "utf8")
@@ -49,7 +49,7 @@ def portable_python_command(folder: str, main_module: ModuleType) -> tuple[str, 
     return (*loader, *python, f"{folder}/{MODULES}/{main_module.__name__.replace('.', '/')}.pyc")
 
 
-def ensure_portable_python(modules: Sequence[ModuleType]) -> Path:
+def copy_host_python_for_containers(modules: Sequence[ModuleType]) -> Path:
     """Returns a cached folder with a minimal copy of Python that can import `modules`. Raises `ClusterError`.
 
     These modules may import only each other and the standard library.

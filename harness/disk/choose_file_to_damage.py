@@ -19,11 +19,11 @@ from splitbrain.harness.disk.file_damage import (
     DamageKind,
     FileDamage,
     count_data_bytes,
-    find_data_byte,
+    find_nonzero_byte_at_fraction,
     has_data,
     iter_changed_block_offsets,
     plan_bit_flip,
-    plan_old_block,
+    plan_reverting_block_to_old_data,
     plan_truncation,
 )
 from splitbrain.harness.disk.name_crash_points import replace_path_counters_with_wildcards
@@ -66,7 +66,7 @@ class ChosenDamage(msgspec.Struct, frozen=True):
     candidate_kinds: tuple[str, ...]
 
 
-def name_kind_of_file(path: Path, data_folder: Path) -> str:
+def make_glob_pattern_for_file(path: Path, data_folder: Path) -> str:
     return replace_path_counters_with_wildcards(str(path.relative_to(data_folder)))
 
 
@@ -75,7 +75,7 @@ def group_matching_files_by_kind(paths: Iterable[Path], data_folder: Path, patte
     paths_by_kind: dict[str, list[Path]] = defaultdict(list)
     for path in paths:
         if path.suffix not in SPARED_SUFFIXES and path.name not in SPARED_SUFFIXES:
-            paths_by_kind[name_kind_of_file(path, data_folder)].append(path)
+            paths_by_kind[make_glob_pattern_for_file(path, data_folder)].append(path)
     if pattern in paths_by_kind:
         return {pattern: paths_by_kind[pattern]}
     matches = {
@@ -133,14 +133,14 @@ class DamageChooser(msgspec.Struct, frozen=True):
         path = paths[int(rng.random() * len(paths))]
         match request.kind:
             case DamageKind.BIT_FLIP:
-                return plan_bit_flip(path, find_data_byte(path, request.place), rng.randrange(BITS_PER_BYTE))
+                return plan_bit_flip(path, find_nonzero_byte_at_fraction(path, request.place), rng.randrange(BITS_PER_BYTE))
             case DamageKind.TRUNCATION:
-                return plan_truncation(path, find_data_byte(path, request.place))
+                return plan_truncation(path, find_nonzero_byte_at_fraction(path, request.place))
             case DamageKind.OLD_BLOCK:
                 assert self.earlier_copy is not None
                 offsets = self._list_changed_blocks(path)
                 offset = offsets[min(int(request.place * len(offsets)), len(offsets) - 1)]
-                return plan_old_block(path, self.earlier_copy.path_of_copy(path), offset)
+                return plan_reverting_block_to_old_data(path, self.earlier_copy.path_of_copy(path), offset)
 
     def _list_changed_blocks(self, path: Path) -> list[int]:
         assert self.earlier_copy is not None

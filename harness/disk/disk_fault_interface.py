@@ -14,7 +14,7 @@ from typing import Any, Protocol
 import msgspec
 
 from splitbrain.harness.disk.crash_coverage import syscall_of_crash_point
-from splitbrain.harness.util.thread_safe_structs import prepare_for_threads
+from splitbrain.harness.util.thread_safe_structs import make_struct_decoding_thread_safe
 
 
 class SyncFault(msgspec.Struct, frozen=True):
@@ -24,7 +24,7 @@ class SyncFault(msgspec.Struct, frozen=True):
     error: int = 0  # If `error` is not 0, each sync fails with that errno(3) value.
 
 
-@prepare_for_threads
+@make_struct_decoding_thread_safe
 class SyncCounts(msgspec.Struct, frozen=True):
     """Counts the syncs of a node since its first start."""
 
@@ -82,7 +82,7 @@ def crash_point_matches_glob(point: str, pattern: str) -> bool:
     return point == pattern or (kind == wanted_kind and has_parts and PurePosixPath(path).match(glob))
 
 
-@prepare_for_threads
+@make_struct_decoding_thread_safe
 class TrapState(msgspec.Struct, frozen=True):
     """Lists the file system calls that a node has made while being watched, and says at which call it was stopped."""
 

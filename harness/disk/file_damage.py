@@ -94,7 +94,7 @@ def plan_truncation(path: Path, offset: int) -> FileDamage:
     return FileDamage(DamageKind.TRUNCATION, path, offset, lost_data, b"", path.stat().st_size)
 
 
-def plan_old_block(path: Path, earlier_copy: Path, offset: int) -> FileDamage:
+def plan_reverting_block_to_old_data(path: Path, earlier_copy: Path, offset: int) -> FileDamage:
     """Returns damage that reverts one block to its content in `earlier_copy`, as if later writes had been lost."""
     original = _read_range(path, offset, BLOCK_BYTES)
     old_block = _read_old_block(earlier_copy, offset, len(original))
@@ -120,7 +120,7 @@ def count_data_bytes(path: Path) -> int:
     return sum(len(block) - block.count(0) for _, block in _iter_blocks_with_data(path))
 
 
-def find_data_byte(path: Path, fraction: float) -> int:
+def find_nonzero_byte_at_fraction(path: Path, fraction: float) -> int:
     """Returns the offset of the nonzero byte at a relative position in the file.
 
     Only nonzero bytes are counted. For example, a `fraction` of 0.5 gives the middle one of them.

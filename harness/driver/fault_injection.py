@@ -44,7 +44,7 @@ def end_or_cancel_remaining_faults(loop: LoopState) -> None:
         _apply_scheduler_action(loop, action, loop.elapsed_ns())
 
 
-def schedule_extra_fault(loop: LoopState, name: str) -> None:
+def schedule_fault_to_extend_run(loop: LoopState, name: str) -> None:
     """Starts one more fault now, in a run that has been extended because it has tested too little.
 
     `name` is either a fault type such as `kill`, or a type with a role such as `kill:cache`. For a plain type, the
@@ -86,7 +86,7 @@ def _start_fault(loop: LoopState, action: StartFault) -> None:
         # another fault.
         del loop.fault_scheduler.active_faults[fault.id]
         evidence = {"reason": "another fault had taken down as many nodes of its role as `at_most_down` allows"}
-        handle_fault_progress(loop, FaultProgress(fault.id, FaultPhase.NOT_REACHED, loop.cluster.now(), {}, evidence))
+        record_fault_phase_change(loop, FaultProgress(fault.id, FaultPhase.NOT_REACHED, loop.cluster.now(), {}, evidence))
         return
     if event := action.trigger_event:
         _record_fault_step(loop, FaultProgress(fault.id, FaultPhase.TRIGGERED, event.at, {"actor": event.node}))
@@ -111,7 +111,7 @@ def _must_wait_for_leader(loop: LoopState, fault: Fault) -> bool:
     return is_timed_leader_kill and loop.cluster.timing.waits_for_leader_to_kill and not has_live_leader(loop.log)
 
 
-def handle_fault_progress(loop: LoopState, step: FaultProgress) -> None:
+def record_fault_phase_change(loop: LoopState, step: FaultProgress) -> None:
     """Records that a fault has reached a new phase, such as installed or healed. That may trigger other faults."""
     step = msgspec.structs.replace(step, at=step.at - loop.start_ns)
     if chosen_parameters := step.resolved.get("parameters"):

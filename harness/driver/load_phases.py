@@ -15,7 +15,7 @@ from collections.abc import Collection
 from splitbrain.harness.analysis.pass_criteria import (
     PassCriterion,
     find_criteria_needing_longer_run,
-    unmet_baseline_criteria,
+    list_unmet_criteria_before_faults,
 )
 from splitbrain.harness.analysis.run_log import (
     describe_fault_with_actual_target,
@@ -26,7 +26,7 @@ from splitbrain.harness.driver.fault_injection import (
     end_or_cancel_remaining_faults,
     list_active_faults,
     run_due_fault_actions,
-    schedule_extra_fault,
+    schedule_fault_to_extend_run,
 )
 from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState
 from splitbrain.harness.driver.poll_cluster_events import poll_cluster
@@ -69,9 +69,9 @@ def run_baseline(loop: LoopState) -> None:
     if loop.latest_end_ns == loop.end_ns:
         return
     run_load(loop, log.baseline_end_ns)
-    if unmet := unmet_baseline_criteria(log):
+    if unmet := list_unmet_criteria_before_faults(log):
         _announce_extension(loop, unmet)
-    while unmet_baseline_criteria(log) and loop.end_ns < loop.latest_end_ns and not loop.should_stop_load():
+    while list_unmet_criteria_before_faults(log) and loop.end_ns < loop.latest_end_ns and not loop.should_stop_load():
         delay_ns = min(RETRY_INTERVAL_NS, loop.latest_end_ns - loop.end_ns)
         loop.end_ns += delay_ns
         log.baseline_end_ns += delay_ns
@@ -124,7 +124,7 @@ def extend_run_until_pass_criteria_met(loop: LoopState) -> None:
         if loop.elapsed_ns() >= loop.latest_end_ns or loop.should_stop_load():
             break
         if unmet and not loop.unrecovered_faults and has_live_leader(log):
-            schedule_extra_fault(loop, next(iter(unmet.values())))
+            schedule_fault_to_extend_run(loop, next(iter(unmet.values())))
         run_load(loop, min(loop.elapsed_ns() + check_interval_ns, loop.latest_end_ns))
         log.faults_end_ns = loop.elapsed_ns()
         log.extended_ns = log.faults_end_ns - loop.plan.end_ns

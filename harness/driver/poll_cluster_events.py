@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from splitbrain.harness.cluster import Completion, FaultProgress, NodeEvent
-from splitbrain.harness.driver.fault_injection import handle_fault_progress
+from splitbrain.harness.driver.fault_injection import record_fault_phase_change
 from splitbrain.harness.driver.handle_node_events import handle_node_event
 from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState
 from splitbrain.harness.driver.submit_client_operations import handle_completion
@@ -16,7 +16,7 @@ def poll_cluster(loop: LoopState, deadline_ns: int) -> None:
             case Completion():
                 handle_completion(loop, report)
             case FaultProgress():
-                handle_fault_progress(loop, report)
+                record_fault_phase_change(loop, report)
             case NodeEvent():
                 handle_node_event(loop, report)
                 if report.at >= loop.start_ns:

@@ -21,7 +21,7 @@ from splitbrain.harness.faults.force_snapshot import SHORT_LOG_LIMITS, SNAPSHOT
 from splitbrain.harness.faults.membership import MEMBERS
 from splitbrain.harness.faults.replace_node import REPLACE
 from splitbrain.harness.faults.schedule import generate_schedule
-from splitbrain.harness.faults.triggers import remove_dangling_references
+from splitbrain.harness.faults.triggers import drop_references_to_removed_faults
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
 from splitbrain.harness.search.search_history import SearchHistory
 from splitbrain.harness.sim.env.environment_parameters import Conditions, HostConditions
@@ -29,7 +29,7 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.units import SECOND
 from splitbrain.raftnode.bodies import KEY_LIMIT
 from splitbrain.raftnode.messages import Limits
-from splitbrain.workloads.scripted import PlannedOp, planned_ops_from_events
+from splitbrain.workloads.scripted import PlannedOp, extract_operations_to_replay
 
 MAX_KEY_BYTES = KEY_LIMIT
 DEFAULT_PLAN = Plan()
@@ -106,7 +106,7 @@ def _generate_chaos_with_environment(plan: Plan) -> Scenario:
         # Membership changes are turned off, so all nodes must be members from the start. `founders` is the number of
         # initial members, and 0 is a special value for "all nodes".
         conditions = msgspec.structs.replace(conditions, founders=0)
-    faults = remove_dangling_references(allowed_faults, plan.faults_end_ns)
+    faults = drop_references_to_removed_faults(allowed_faults, plan.faults_end_ns)
     return Scenario(plan, conditions, faults, strategy=chaos.strategy)
 
 
@@ -129,7 +129,7 @@ def build_replay_scenario(scenario: Scenario, log: RunLog, failure: Failure | No
     """
     operations = scenario.operations
     if operations is None:
-        operations = planned_ops_from_events(log.history)
+        operations = extract_operations_to_replay(log.history)
     has_schedule_changed = log.extended_ns or log.faults_delayed or log.crash_visits
     if has_schedule_changed:
         scenario = msgspec.structs.replace(scenario, faults=schedule_with_actual_fault_times(log))

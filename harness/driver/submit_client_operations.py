@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.adapters.responding_node import RESPONDERS_FILE, get_corrected_responder, get_history_node
+from splitbrain.harness.adapters.responding_node import RESPONDERS_FILE, get_actual_responding_node, get_node_recorded_in_history
 from splitbrain.harness.adapters.validate_operation_results import UNACKNOWLEDGED
 from splitbrain.harness.analysis.consistency import SESSION_CONSISTENCY_LEVELS
 from splitbrain.harness.analysis.final_state import order_independent_repr
@@ -89,7 +89,7 @@ def handle_completion(loop: LoopState, completion: Completion) -> None:
         _append_history_event(loop, worker, msgspec.structs.replace(invoked, type="fail"), at_ns, details)
     else:
         _append_history_event(loop, worker, completed, at_ns, details)
-    if (responder := get_corrected_responder(completion.attempts)) is not None:
+    if (responder := get_actual_responding_node(completion.attempts)) is not None:
         loop.recording.append_line(RESPONDERS_FILE, {"op": completion.op, "node": responder})
     loop.load.observe(completed)
     loop.log.completions.append((at_ns, completed.workload, completed.f, completed.type))
@@ -107,7 +107,7 @@ def _completion_details(completion: Completion, error: list[Any] | None) -> dict
     attempts = completion.attempts
     details: dict[str, Any] = {"node": ""}
     if attempts:
-        details["node"] = get_history_node(attempts[-1])
+        details["node"] = get_node_recorded_in_history(attempts[-1])
     if completion.waited_ns:
         details["waited"] = completion.waited_ns
     if error:

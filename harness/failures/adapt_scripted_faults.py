@@ -24,10 +24,10 @@ from splitbrain.harness.failures.fault_start_end_times import (
 )
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.crash import CRASH
-from splitbrain.harness.faults.describe_crash import Crash, crashes_from_parameters, crashes_to_parameters
+from splitbrain.harness.faults.describe_crash import Crash, parse_crashes_from_fault_parameters, encode_crashes_as_fault_parameters
 from splitbrain.harness.faults.schedule import postpone_faults
 from splitbrain.harness.faults.trigger_store_maintenance import MAINTENANCE
-from splitbrain.harness.faults.triggers import remove_dangling_references
+from splitbrain.harness.faults.triggers import drop_references_to_removed_faults
 from splitbrain.harness.util.units import SECOND
 
 # In a replay, scripted faults may take this much longer than in the original run. 0.5 means 50 % longer.
@@ -60,7 +60,7 @@ def adapt_scripted_faults_for_replay(scenario: Scenario, reached_fault_ids: Coll
     baseline_end_ns = scenario.periods[0] or plan.baseline_ns
     faults_end_ns = scenario.periods[1] or plan.faults_end_ns
     reached_faults = [fault for fault in scenario.faults if fault.id in reached_fault_ids]
-    faults = remove_dangling_references(reached_faults, faults_end_ns)
+    faults = drop_references_to_removed_faults(reached_faults, faults_end_ns)
     last_start_ns = max((fault.at for fault in faults if isinstance(fault.at, int)), default=0)
     faults_end_ns = max(faults_end_ns, last_start_ns + extra_run_time_for_slow_faults_ns(faults))
     # End the replay shortly after its faults. The original run's duration is not reused, because that run may have
@@ -126,8 +126,8 @@ def generate_simpler_crash_faults(fault: Fault) -> Iterator[Fault]:
         name: value for name, value in first_crash_only.parameters.items() if name not in Crash.__struct_fields__
     }
     variants = [
-        replace(first_crash_only, parameters=shared_parameters | crashes_to_parameters([crash]))
-        for crash in reversed(crashes_from_parameters(fault.parameters)[1:])
+        replace(first_crash_only, parameters=shared_parameters | encode_crashes_as_fault_parameters([crash]))
+        for crash in reversed(parse_crashes_from_fault_parameters(fault.parameters)[1:])
     ]
     variants.append(first_crash_only)
     variants += [_override_active_parameters(fault, {name: value}) for name, value in SINGLE_CRASH_PARAMETERS.items()]

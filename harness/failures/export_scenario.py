@@ -25,7 +25,7 @@ from splitbrain.harness.failures.failure_summary import simulate_with_events, su
 from splitbrain.harness.failures.find_fault_triggers import generate_trigger_variants
 from splitbrain.harness.failures.scenario_metrics import FailureRate
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
-from splitbrain.harness.failures.sim_to_real import is_failure_reproduced, translate_faults
+from splitbrain.harness.failures.sim_to_real import is_failure_reproduced, convert_sim_faults_to_real_faults
 from splitbrain.harness.faults.catalog import describe_fault
 from splitbrain.harness.faults.format_fault_descriptions import describe_trigger
 from splitbrain.harness.sim.env.environment_parameters import (
@@ -84,7 +84,7 @@ def export_scenario(scenario: Scenario, cluster: str, progress: ProgressReporter
             " there is nothing to export"
         )
     scenario = build_replay_scenario(scenario, simulation.run.log, failure)
-    schedule = translate_faults(scenario.faults, scenario.plan.nodes)
+    schedule = convert_sim_faults_to_real_faults(scenario.faults, scenario.plan.nodes)
     with_fixed_times = make_simulation_resemble_real_cluster(scenario, cluster, schedule.faults)
     rate_with_fixed_times = measure_failure_rate(with_fixed_times, failure)
     variants_per_fault = [list(generate_trigger_variants(fault, simulation)) for fault in schedule.faults]
@@ -107,7 +107,7 @@ def make_simulation_resemble_real_cluster(scenario: Scenario, cluster: str, faul
     The network is fast and keeps messages in order, and nodes are slow to start. The nodes keep their Raft settings.
     Only the history and the nodes' event logs are checked, because the harness cannot look into a real node's memory.
 
-    `faults` must contain only faults that real nodes support, as returned by `translate_faults`.
+    `faults` must contain only faults that real nodes support, as returned by `convert_sim_faults_to_real_faults`.
     """
     host = HostConditions(start=NODE_START_NS[cluster])
     conditions = Conditions(scenario.conditions.limits, NetworkConditions(), DiskConditions(), host)

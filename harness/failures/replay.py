@@ -32,7 +32,7 @@ from splitbrain.harness.failures.replay_scenario_loader import (
     read_recorded_code_versions,
 )
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
-from splitbrain.harness.failures.sim_to_real import is_failure_reproduced, node_error_signature, translate_faults
+from splitbrain.harness.failures.sim_to_real import is_failure_reproduced, node_error_signature, convert_sim_faults_to_real_faults
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.catalog import parse_fault_type_from_name
 from splitbrain.harness.faults.crash import CRASH
@@ -42,7 +42,7 @@ from splitbrain.harness.reports.write_run_tables import write_tables
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.runner.run_result import RunResult, make_run_result, result_from_analysis
-from splitbrain.harness.runner.simulate_git_revision import differs_from_loaded_revision, get_json_output_at_revision
+from splitbrain.harness.runner.simulate_git_revision import is_build_from_other_git_revision, get_json_output_at_revision
 from splitbrain.harness.search.allowed_faults import uses_search_history
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.program_name import PROGRAM
@@ -119,7 +119,7 @@ def replay_in_simulator(
     original = source.scenario
     scenario = _configure_replay(original, "sim", results_folder, build)
     command = _format_replay_command(source, results_folder, build=build)
-    if differs_from_loaded_revision(scenario.plan.build):
+    if is_build_from_other_git_revision(scenario.plan.build):
         output = get_json_output_at_revision(scenario.plan.build, shlex.split(command)[1:])
         output.pop("nondeterministic")
         return msgspec.convert(output, SimulatedReplay)
@@ -146,7 +146,7 @@ def replay_with_varied_timing(
     """Simulates the scenario `times` times, each time with another seed for its delays, disks, clocks and timeouts."""
     scenario = _configure_replay(source.scenario, "sim", results_folder, build)
     command = _format_replay_command(source, results_folder, build=build)
-    if differs_from_loaded_revision(scenario.plan.build):
+    if is_build_from_other_git_revision(scenario.plan.build):
         arguments = [*shlex.split(command)[1:], "--times", str(times), "--world", str(first_salt)]
         output = get_json_output_at_revision(scenario.plan.build, arguments, quiet=True)
         return msgspec.convert(output, ReplayStatistics)
@@ -181,7 +181,7 @@ def replay_on_real_cluster(
     First prints which faults must be changed or left out on real nodes. Ctrl-C ends the current run and skips the rest.
     """
     scenario = _configure_replay(source.scenario, cluster, results_folder, build)
-    schedule = translate_faults(scenario.faults, scenario.plan.nodes)
+    schedule = convert_sim_faults_to_real_faults(scenario.faults, scenario.plan.nodes)
     for message in schedule.changed:
         progress.print_message(f"not as in the simulator: {message}")
     for message in schedule.left_out:

@@ -20,7 +20,7 @@ from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.run_dir import find_run_folder
 from splitbrain.harness.sim.env.environment_parameters import Conditions
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.workloads.scripted import planned_ops_from_events
+from splitbrain.workloads.scripted import extract_operations_to_replay
 
 SCENARIO_FILE = "scenario.json"
 UNKNOWN_VERSION = "?"
@@ -100,7 +100,7 @@ def _rebuild_scenario_from_run(run_folder: Path, metadata: dict[str, Any]) -> Sc
     except (KeyError, msgspec.DecodeError) as error:
         raise UsageError(f"{run_folder} cannot be replayed: {error}") from error
     faults = decode_json_file(run_folder / "schedule.json", tuple[Fault, ...])
-    scenario = Scenario(plan, Conditions(), faults, planned_ops_from_events(history), failure=failure)
+    scenario = Scenario(plan, Conditions(), faults, extract_operations_to_replay(history), failure=failure)
     validate_scenario(scenario, str(run_folder))
     # The run's files do not store the nodes' Raft settings. Generate them again from the run's options and seed
     # (`plan`), which always gives the same values.

@@ -12,14 +12,14 @@ from splitbrain.harness.adapters.catalog import BUILTIN, prepare_adapter
 from splitbrain.harness.adapters.randomized_settings import extract_option_names
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.adapt_plan_to_store import fit_plan_to_roles
-from splitbrain.harness.config.named_fault import build_named_fault
+from splitbrain.harness.config.named_fault import build_fault_from_name
 from splitbrain.harness.config.node_counts import MAX_NODES, map_roles_to_counts
 from splitbrain.harness.config.plan import Plan, parse_cluster_type
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures.replay_scenario_loader import decode_json_file
 from splitbrain.harness.failures.validate_scenario import DAY_SECONDS, validate_scenario
 from splitbrain.harness.faults.targets import ROLE_PARAMETER
-from splitbrain.harness.topology import number_nodes
+from splitbrain.harness.topology import generate_node_names
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import make_progress_reporter
 from splitbrain.harness.util.units import SECOND
@@ -97,7 +97,7 @@ def _may_depend_on_roles(entry: Fault | NamedFaultEntry) -> bool:
     if isinstance(entry, NamedFaultEntry) or ROLE_PARAMETER in entry.parameters:
         return True
     order = entry.parameters.get("order")
-    return not isinstance(order, list) or not all(node in number_nodes(MAX_NODES) for node in order)
+    return not isinstance(order, list) or not all(node in generate_node_names(MAX_NODES) for node in order)
 
 
 def _add_roles_of_adapter(plan: Plan) -> Plan:
@@ -115,7 +115,7 @@ def _build_fault(entry: Fault | NamedFaultEntry, number: int, plan: Plan, path: 
         return entry
     at_ns = round(entry.at_seconds * SECOND)
     try:
-        return build_named_fault(
+        return build_fault_from_name(
             entry.fault,
             plan.topology,
             number,

@@ -60,7 +60,7 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter, SilentProgress
 from splitbrain.harness.util.stats import is_frequent_failure
 from splitbrain.harness.util.text import format_count
-from splitbrain.workloads.scripted import planned_ops_from_events
+from splitbrain.workloads.scripted import extract_operations_to_replay
 
 SMALL_CLIENT_COUNT = 6
 SMALL_NODE_COUNT = 3
@@ -149,7 +149,7 @@ def summarize_real_scenario(scenario: Scenario) -> tuple[str, ...]:
     return tuple(lines)
 
 
-def obtain_failed_run(source: ReplaySource, results_folder: Path, progress: ProgressReporter) -> Path:
+def find_or_reproduce_failed_run(source: ReplaySource, results_folder: Path, progress: ProgressReporter) -> Path:
     """Returns the folder of a failed run to shrink.
 
     If the source is only a scenario file, the scenario is run until it fails. Raises `UsageError` if it never does.
@@ -404,7 +404,7 @@ class _RealShrinker:
         if self.best.operations is not None or has_scripted_faults(self.best):
             return
         violated_key = (read_run(self.last_failed_run).invalid_verdict or {}).get("key")
-        operations = planned_ops_from_events(read_json_lines(self.last_failed_run / "history.jsonl"))
+        operations = extract_operations_to_replay(read_json_lines(self.last_failed_run / "history.jsonl"))
         if operations_on_key := tuple(operation for operation in operations if operation.key == violated_key):
             yield replace(self.best, operations=operations_on_key)
         yield replace_scenario_fields(self.best, rate=self.best.plan.rate / 4)

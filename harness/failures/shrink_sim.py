@@ -36,7 +36,7 @@ from splitbrain.harness.failures.shrink_acceptance_rule import AcceptanceRule
 from splitbrain.harness.failures.shrink_passes import ScenarioEdit, prune_unused_scenario_data, replace_scenario_fields
 from splitbrain.harness.failures.validate_scenario import explain_unsurvivable_faults
 from splitbrain.harness.failures.worker_pool import create_worker_pool
-from splitbrain.harness.faults.triggers import remove_dangling_references
+from splitbrain.harness.faults.triggers import drop_references_to_removed_faults
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter
@@ -134,7 +134,7 @@ def _simulate_with_all_salts(scenario: Scenario, failure: Failure) -> list[bool]
     return check_reproduction_per_timing_seed(scenario, failure, ACCEPTANCE_SALTS)
 
 
-def prepare_shrink_candidate(scenario: Scenario) -> Scenario | None:
+def repair_or_reject_shrunk_scenario(scenario: Scenario) -> Scenario | None:
     """Prepares a reduced scenario for simulation by removing its references to deleted faults.
 
     Returns None if even a correct Raft implementation could fail in the reduced scenario. A failure would then no
@@ -142,7 +142,7 @@ def prepare_shrink_candidate(scenario: Scenario) -> Scenario | None:
     """
     if explain_unsurvivable_faults(scenario):
         return None
-    faults = remove_dangling_references(scenario.faults, scenario.plan.faults_end_ns)
+    faults = drop_references_to_removed_faults(scenario.faults, scenario.plan.faults_end_ns)
     return replace_scenario_fields(scenario, faults=faults)
 
 
@@ -361,7 +361,7 @@ class _SimulatedShrinker:
 
         Scenarios that fail too rarely are never picked. In a tie, the first scenario wins.
         """
-        scenarios = [scenario for scenario in map(prepare_shrink_candidate, candidates) if scenario is not None]
+        scenarios = [scenario for scenario in map(repair_or_reject_shrunk_scenario, candidates) if scenario is not None]
         self.candidate_count += len(scenarios)
         futures = [self._pool.submit(_simulate_with_all_salts, scenario, self._failure) for scenario in scenarios]
         winner, most_failures = self.best, -1
@@ -405,7 +405,7 @@ class _SimulatedShrinker:
         Skips scenarios that are invalid or equal to the best scenario so far.
         """
         best_digest = scenario_digest(self.best)
-        for position, scenario in enumerate(map(prepare_shrink_candidate, candidates)):
+        for position, scenario in enumerate(map(repair_or_reject_shrunk_scenario, candidates)):
             if scenario is None or (digest := scenario_digest(scenario)) == best_digest:
                 continue
             scenario = replace_scenario_fields(scenario, salt=self.best.salt)

@@ -43,7 +43,7 @@ class TranslatedSchedule(msgspec.Struct, frozen=True):
     left_out: tuple[str, ...]
 
 
-def translate_faults(faults: Sequence[Fault], node_count: int) -> TranslatedSchedule:
+def convert_sim_faults_to_real_faults(faults: Sequence[Fault], node_count: int) -> TranslatedSchedule:
     """Returns the faults that a real cluster can run. A fault that depends on an omitted fault is omitted as well."""
     real_faults: list[Fault] = []
     changed_ids_by_reason: dict[str, list[str]] = {}

@@ -22,7 +22,7 @@ from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER
 from splitbrain.harness.faults.schedule import postpone_faults
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.counterexample import build_counterexample_table_rows
-from splitbrain.harness.reports.role_dependencies import find_backend_outage
+from splitbrain.harness.reports.role_dependencies import find_fault_that_took_backend_down
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
@@ -79,7 +79,7 @@ def rank_suspect_faults(scenario: Scenario, run: RunFiles) -> list[Fault]:
 
     # The most likely cause is a fault that took down a backend, such as a database, between the operations that
     # contradict each other. So such a fault is sorted first.
-    outage = find_backend_outage(run, violation_start_ns, violation_end_ns)
+    outage = find_fault_that_took_backend_down(run, violation_start_ns, violation_end_ns)
 
     def nearest_then_latest_first(fault: Fault) -> tuple[int, int]:
         if outage and fault.id == outage.fault.id:

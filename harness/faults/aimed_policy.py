@@ -20,10 +20,10 @@ from splitbrain.harness.cluster import Fault
 from splitbrain.harness.faults.aims import (
     SIDE_SEPARATOR,
     TARGET_BY_ISOLATION_KIND,
-    expand_fault_name,
-    find_role_of_aim,
-    is_aimed,
-    list_nodes_of_aim,
+    expand_fault_name_per_target,
+    find_role_by_role_or_node_name,
+    has_target_role_or_node,
+    list_nodes_by_role_or_node_name,
 )
 from splitbrain.harness.faults.catalog import FAULT_TYPES, get_scheduling_rules, parse_fault_type_from_name
 from splitbrain.harness.faults.crash import CRASH, MINORITY_PARAMETERS
@@ -73,7 +73,7 @@ class AimedPolicy(SchedulePolicy, frozen=True, kw_only=True):
 
 def _aim_between_sides(fault: Fault, sides: Sequence[str], topology: Topology) -> Fault:
     side_size = 1 if fault.kind == "one" else None
-    left, right = (_select_nodes_in_order(fault, list_nodes_of_aim(side, topology))[:side_size] for side in sides)
+    left, right = (_select_nodes_in_order(fault, list_nodes_by_role_or_node_name(side, topology))[:side_size] for side in sides)
     return replace(fault, kind=BETWEEN_SIDES, targets=left, parameters={"order": (*left, *right)})
 
 
@@ -83,8 +83,8 @@ def _aim_at_nodes(fault: Fault, aim: str, topology: Topology) -> Fault:
     A target such as "any one node" is replaced with a node name. Targets that depend on the leader are resolved only
     when the fault starts, because the leader may change.
     """
-    role = find_role_of_aim(aim, topology)
-    nodes = _select_nodes_in_order(fault, list_nodes_of_aim(aim, topology))
+    role = find_role_by_role_or_node_name(aim, topology)
+    nodes = _select_nodes_in_order(fault, list_nodes_by_role_or_node_name(aim, topology))
     is_isolation = fault.family == PARTITION.name and fault.kind in TARGET_BY_ISOLATION_KIND
     if is_isolation:
         target = TARGET_BY_ISOLATION_KIND[fault.kind]
@@ -112,7 +112,7 @@ def _select_nodes_in_order(fault: Fault, nodes: Sequence[str]) -> tuple[str, ...
     return tuple(node for node in fault.parameters["order"] if node in nodes)
 
 
-def make_aimed_policy(fault_type: str, topology: Topology, groups: Sequence[Sequence[str]] = ()) -> AimedPolicy:
+def make_targeted_fault_schedule_policy(fault_type: str, topology: Topology, groups: Sequence[Sequence[str]] = ()) -> AimedPolicy:
     """Returns a policy that schedules and builds faults of this type for specific nodes or groups of nodes.
 
     `groups` lists the faults to schedule. For example, `[["app:one", "app:all"]]` hits either one or all of the app
@@ -135,10 +135,10 @@ def choose_schedule_policy(fault_type: str, fault_names: Sequence[str], topology
     Raises `UsageError` if a requested fault is not possible in this cluster.
     """
     names = [name for name in fault_names if parse_fault_type_from_name(name) == fault_type] or [fault_type]
-    aimed_names = [name for name in names if topology.has_named_roles or is_aimed(name, topology)]
+    aimed_names = [name for name in names if topology.has_named_roles or has_target_role_or_node(name, topology)]
     if not aimed_names:
         return get_scheduling_rules(fault_type, names)
-    groups = [group for name in aimed_names for group in expand_fault_name(name, topology)]
+    groups = [group for name in aimed_names for group in expand_fault_name_per_target(name, topology)]
     if other_names := [name for name in names if name not in aimed_names]:
         groups.append(list(get_scheduling_rules(fault_type, other_names).variants))
-    return make_aimed_policy(fault_type, topology, groups)
+    return make_targeted_fault_schedule_policy(fault_type, topology, groups)

@@ -64,7 +64,7 @@ def split_fault_name(name: str, topology: Topology) -> FaultName:
     return FaultName(fault_type, "", rest)
 
 
-def is_aimed(name: str, topology: Topology) -> bool:
+def has_target_role_or_node(name: str, topology: Topology) -> bool:
     return bool(split_fault_name(name, topology).aim)
 
 
@@ -72,16 +72,16 @@ def _list_aims(topology: Topology) -> list[str]:
     return list(dict.fromkeys([*(role.name for role in topology.roles if role.name), *topology.node_ids]))
 
 
-def find_role_of_aim(aim: str, topology: Topology) -> RoleLayout:
+def find_role_by_role_or_node_name(aim: str, topology: Topology) -> RoleLayout:
     """Returns the role that has this name, or the role of the node that has this name."""
     return topology.role_of(aim) if aim in topology.node_ids else topology.role_named(aim)
 
 
-def list_nodes_of_aim(aim: str, topology: Topology) -> tuple[str, ...]:
+def list_nodes_by_role_or_node_name(aim: str, topology: Topology) -> tuple[str, ...]:
     return (aim,) if aim in topology.node_ids else topology.role_named(aim).nodes
 
 
-def expand_fault_name(name: str, topology: Topology) -> list[list[str]]:
+def expand_fault_name_per_target(name: str, topology: Topology) -> list[list[str]]:
     """Expands a name from `--faults` into specific faults, with one list for each targeted node or group of nodes.
 
     The results omit the fault type. For example, `kill:cache` may give `[["cache:one", "cache:all"]]`: kill one cache
@@ -102,11 +102,11 @@ def expand_fault_name(name: str, topology: Topology) -> list[list[str]]:
         require_known_name(
             f"kind of {fault_type} fault" if aim else f"role, node or kind of {fault_type}", kind, choices
         )
-    kinds = [kind] if kind else list_default_kinds(fault_type)
+    kinds = [kind] if kind else list_default_variants_leader_first(fault_type)
     if aim:
         groups = [_list_variants_for_aim(fault_type, kinds, aim, topology)]
     else:
-        groups = spread_over_roles(fault_type, kinds, topology)
+        groups = list_fault_variants_per_role(fault_type, kinds, topology)
         if fault_type == PARTITION.name and not kind:
             groups.append(list_partitions_between_roles(topology))
     if not any(groups):
@@ -116,7 +116,7 @@ def expand_fault_name(name: str, topology: Topology) -> list[list[str]]:
     return [group for group in groups if group]
 
 
-def spread_over_roles(fault_type: str, kinds: Sequence[str], topology: Topology) -> list[list[str]]:
+def list_fault_variants_per_role(fault_type: str, kinds: Sequence[str], topology: Topology) -> list[list[str]]:
     """Returns the possible faults for each role (group of nodes). For example, `app:one` hits one app node.
 
     Faults such as kills spare the roles that would lose their data, unless that would spare every role. The user can
@@ -139,7 +139,7 @@ def list_partitions_between_roles(topology: Topology) -> list[str]:
     return [f"{left.name}{SIDE_SEPARATOR}{right.name}:one" for left, right in combinations(topology.roles, 2)]
 
 
-def list_default_kinds(fault_type: str) -> list[str]:
+def list_default_variants_leader_first(fault_type: str) -> list[str]:
     """Returns the subtypes, such as `leader` and `all` for `kill`, that run if the user names only the fault type.
 
     The subtype that hits the leader comes first.
@@ -153,7 +153,7 @@ def list_default_kinds(fault_type: str) -> list[str]:
 
 
 def _list_all_kinds(fault_type: str) -> list[str]:
-    return list(dict.fromkeys([*list_default_kinds(fault_type), *all_variants_of(fault_type)]))
+    return list(dict.fromkeys([*list_default_variants_leader_first(fault_type), *all_variants_of(fault_type)]))
 
 
 def _expand_partition_between_sides(name: FaultName, topology: Topology) -> list[str]:
@@ -163,7 +163,7 @@ def _expand_partition_between_sides(name: FaultName, topology: Topology) -> list
             f"{name.fault_type}:{name.aim} is not a fault: only a partition has two sides, as in partition:app/cache"
         )
     left, right = (
-        list_nodes_of_aim(require_known_name("role or node", side, _list_aims(topology)), topology) for side in sides
+        list_nodes_by_role_or_node_name(require_known_name("role or node", side, _list_aims(topology)), topology) for side in sides
     )
     if shared := [node for node in left if node in right]:
         raise UsageError(f"partition:{name.aim} has {shared[0]} on both sides")
@@ -206,8 +206,8 @@ class _Effect(NamedTuple):
 
 
 def _predict_effect(fault_type: str, kind: str, aim: str, topology: Topology) -> _Effect:
-    nodes = list_nodes_of_aim(aim, topology)
-    has_leader = find_role_of_aim(aim, topology).has_leader and len(nodes) > 1
+    nodes = list_nodes_by_role_or_node_name(aim, topology)
+    has_leader = find_role_by_role_or_node_name(aim, topology).has_leader and len(nodes) > 1
     if fault_type == PARTITION.name and kind in TARGET_BY_ISOLATION_KIND:
         node_count = len(nodes) if kind == "isolate-all" else 1
         return _Effect("isolate", node_count, has_leader and kind == "isolate-leader", frozenset())
@@ -220,7 +220,7 @@ def _predict_effect(fault_type: str, kind: str, aim: str, topology: Topology) ->
 
 def _find_obstacle(fault_type: str, kind: str, aim: str, topology: Topology) -> str | None:
     """Returns why this kind of fault is impossible on the role or node that `aim` names, or None if it is possible."""
-    role, nodes = find_role_of_aim(aim, topology), list_nodes_of_aim(aim, topology)
+    role, nodes = find_role_by_role_or_node_name(aim, topology), list_nodes_by_role_or_node_name(aim, topology)
     definition = FAULT_TYPES[fault_type]
     is_administrative = bool(definition.real and definition.real.adapter_methods)
     names_leader = not LEADER_WORDS.isdisjoint(kind.split("-"))

@@ -51,7 +51,7 @@ REAL_ONLY_KINDS = (DamageKind.TRUNCATION.value, DamageKind.OLD_BLOCK.value)
 MAX_SEED = 2**31
 
 
-def chooses_file(fault: Fault) -> bool:
+def can_damage_any_file(fault: Fault) -> bool:
     """Returns whether a `rot` fault chooses among all of the node's files.
 
     Returns False for a bit flip from an older schedule. That has no parameter `file`, and always hits the largest file.
@@ -60,7 +60,7 @@ def chooses_file(fault: Fault) -> bool:
 
 
 def _run_real_bit_rot(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
-    if chooses_file(lifecycle.fault):
+    if can_damage_any_file(lifecycle.fault):
         damage_node_files(lifecycle, ctx, targets)
     else:
         _flip_bit_in_largest_file(lifecycle, ctx, ctx.nodes[targets.nodes[0]])

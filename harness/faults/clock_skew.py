@@ -59,7 +59,7 @@ RESTART_POLL_INTERVAL_NS = 50 * MILLISECOND
 Result = TypeVar("Result")
 
 
-def apply_to_node_clocks(node: ClusterNode, operation: Callable[[ProcessClocks], Result]) -> dict[int, Result]:
+def call_on_each_process_clock(node: ClusterNode, operation: Callable[[ProcessClocks], Result]) -> dict[int, Result]:
     """Reads or changes a node's clocks by calling `operation` on each of its processes, while the node is suspended.
 
     Returns the results by process id, or an empty mapping if the node is not serving. Raises `HostError`.
@@ -89,7 +89,7 @@ def _check_clocks_can_be_skewed(ctx: FaultContext) -> None:
     The test applies a skew of zero to one node.
     """
     node = next(iter(ctx.nodes.values()))
-    apply_to_node_clocks(node, lambda clocks: clocks.skew_clock(CLOCK_MONOTONIC))
+    call_on_each_process_clock(node, lambda clocks: clocks.skew_clock(CLOCK_MONOTONIC))
 
 
 class _RealClockSkew:
@@ -110,13 +110,13 @@ class _RealClockSkew:
         """
         for node in self._nodes:
             if node.is_serving and node.pid not in self.node_by_skewed_pid:
-                self.node_by_skewed_pid.update(dict.fromkeys(apply_to_node_clocks(node, self._skew_process), node))
+                self.node_by_skewed_pid.update(dict.fromkeys(call_on_each_process_clock(node, self._skew_process), node))
         return bool(self.node_by_skewed_pid)
 
     def reverse_strobe(self) -> None:
         self._direction = -self._direction
         for node in self._running_skewed_nodes():
-            apply_to_node_clocks(node, self._skew_process)
+            call_on_each_process_clock(node, self._skew_process)
 
     def reset_all_clocks(self) -> None:
         """Returns the skewed clocks to the true time, without ever setting a monotonic clock back.
@@ -126,7 +126,7 @@ class _RealClockSkew:
         for _ in range(2):
             freeze_durations_ns: list[int] = []
             for node in dict.fromkeys(self.node_by_skewed_pid.values()):
-                freeze_durations_ns += apply_to_node_clocks(node, ProcessClocks.reset_clocks).values()
+                freeze_durations_ns += call_on_each_process_clock(node, ProcessClocks.reset_clocks).values()
             self._lifecycle.sleep_ns(max(freeze_durations_ns, default=0))
 
     def read_offsets_ms(self) -> Evidence:
@@ -163,7 +163,7 @@ class _RealClockSkew:
 
 def _read_monotonic_offset_ns(node: ClusterNode) -> int:
     """Returns how far the monotonic clock of the node's main process is ahead of the true one. It may be negative."""
-    offsets_ns = apply_to_node_clocks(node, lambda clocks: clocks.offset_ns(CLOCK_MONOTONIC))
+    offsets_ns = call_on_each_process_clock(node, lambda clocks: clocks.offset_ns(CLOCK_MONOTONIC))
     return next(iter(offsets_ns.values()), 0)
 
 

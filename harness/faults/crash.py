@@ -35,7 +35,7 @@ from splitbrain.harness.disk.crash_coverage import (
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.crash_at_syscall import CRASH_METHODS, TRAP_MECHANISM, CrashSeries
-from splitbrain.harness.faults.describe_crash import crashes_from_parameters, crashes_to_parameters, format_crash_label
+from splitbrain.harness.faults.describe_crash import parse_crashes_from_fault_parameters, encode_crashes_as_fault_parameters, format_crash_label
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -154,7 +154,7 @@ def _report_first_start_crash(lifecycle: FaultLifecycle, ctx: FaultContext, targ
     if point is None or point not in crashed_at:
         lifecycle.report_phase(FaultPhase.NOT_REACHED, reason=NO_CRASH_POINT)
         return
-    lifecycle.resolved["parameters"] = crashes_to_parameters(crashes_from_parameters(lifecycle.fault.parameters))
+    lifecycle.resolved["parameters"] = encode_crashes_as_fault_parameters(parse_crashes_from_fault_parameters(lifecycle.fault.parameters))
     lifecycle.report_phase(FaultPhase.TOOK_EFFECT, point=point, note="before the load began")
     wait_until_nodes_serve_again(lifecycle, [ctx.nodes[node] for node in targets.nodes])
 

@@ -18,7 +18,7 @@ from splitbrain.harness.disk.crash_coverage import (
 from splitbrain.harness.disk.disk_fault_interface import TrapMode, TrapSpec, TrapState
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext
-from splitbrain.harness.faults.describe_crash import Crash, crashes_from_parameters, crashes_to_parameters
+from splitbrain.harness.faults.describe_crash import Crash, parse_crashes_from_fault_parameters, encode_crashes_as_fault_parameters
 from splitbrain.harness.faults.kill import SIGKILL_EXIT_STATUS
 from splitbrain.harness.faults.prepare_node_for_crash import (
     MANY_UPDATES_TIMEOUT_SECONDS,
@@ -69,7 +69,7 @@ QUIET_PERIOD_SECONDS = 2.0
 FIRST_POINT_TIMEOUT_SECONDS = 5.0
 
 
-def build_syscall_trap_for_crash(choice: CrashChoice, kind: str, startup: frozenset[str] = frozenset()) -> TrapSpec:
+def build_syscall_breakpoint_for_crash(choice: CrashChoice, kind: str, startup: frozenset[str] = frozenset()) -> TrapSpec:
     """Returns a breakpoint (trap) that stops a node at the file system calls chosen for its crash.
 
     The breakpoint ignores the calls in `startup` until the node accepts connections. This keeps a crash that is meant
@@ -176,7 +176,7 @@ class CrashSeries:
 
         Returns the call at which the node was stopped, or None after a timeout.
         """
-        self._disks.arm_trap(self._victim.name, build_syscall_trap_for_crash(choice, self._kind))
+        self._disks.arm_trap(self._victim.name, build_syscall_breakpoint_for_crash(choice, self._kind))
         timeout_seconds = MANY_UPDATES_TIMEOUT_SECONDS if self._is_pinned else ANY_POINT_TIMEOUT_SECONDS
         self._script.wait_until(self._has_trap_fired, timeout_seconds, scaled=False)
         return self._disks.close_trap(self._victim.name)
@@ -189,7 +189,7 @@ class CrashSeries:
         if phase is NodePhase.QUORUM or self._kind == "error" or not self._script.is_worth_continuing():
             return _observe_without_crashing(phase)
         if self._is_pinned:
-            pinned_crashes = crashes_from_parameters(self._parameters)
+            pinned_crashes = parse_crashes_from_fault_parameters(self._parameters)
             if crash_count < len(pinned_crashes):
                 crash = pinned_crashes[crash_count]
                 return CrashChoice(crash.phase, {crash.point: crash.method})
@@ -209,7 +209,7 @@ class CrashSeries:
         """
         node, script = self._victim.name, self._script
         self._startup_points = self._list_startup_points(choice.phase)
-        self._disks.arm_trap(node, build_syscall_trap_for_crash(choice, self._kind, self._startup_points))
+        self._disks.arm_trap(node, build_syscall_breakpoint_for_crash(choice, self._kind, self._startup_points))
         if choice.phase in RESTART_PHASES:
             if swap_majority:
                 script.swap_majority()
@@ -231,7 +231,7 @@ class CrashSeries:
         if phase is not NodePhase.CATCH_UP:
             return frozenset()
         if self._is_pinned:
-            upcoming = crashes_from_parameters(self._parameters)[len(self.crashes) :]
+            upcoming = parse_crashes_from_fault_parameters(self._parameters)[len(self.crashes) :]
             return frozenset(crash.point for crash in upcoming[:1] if crash.listening)
         return self._ctx.crash_coverage.typical_points(NodePhase.RESTART)
 
@@ -300,7 +300,7 @@ class CrashSeries:
         A `stall` only keeps the node blocked for a while. All other kinds kill the node.
         """
         self.crashes.append(crash)
-        self._lifecycle.resolved["parameters"] = {**crashes_to_parameters(self.crashes), "crashes": len(self.crashes)}
+        self._lifecycle.resolved["parameters"] = {**encode_crashes_as_fault_parameters(self.crashes), "crashes": len(self.crashes)}
         evidence: Evidence = {}
         if self._kind == "stall":
             self._script.sleep(STALL_DURATION_SECONDS)

@@ -8,10 +8,10 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.disk.crash_coverage import NodePhase, parse_fault_kind_from_crash_method
-from splitbrain.harness.util.thread_safe_structs import prepare_for_threads
+from splitbrain.harness.util.thread_safe_structs import make_struct_decoding_thread_safe
 
 
-@prepare_for_threads
+@make_struct_decoding_thread_safe
 class Crash(msgspec.Struct, frozen=True, omit_defaults=True):
     """A crash that has happened, with everything that a replay needs to repeat it."""
 
@@ -51,7 +51,7 @@ FIRST_START_ADVICE = (
 )
 
 
-def crashes_from_parameters(parameters: Mapping[str, Any]) -> list[Crash]:
+def parse_crashes_from_fault_parameters(parameters: Mapping[str, Any]) -> list[Crash]:
     """Returns the crashes that a fault's parameters describe, in order. The list is empty if none is chosen yet."""
     try:
         return msgspec.convert([dict(parameters), *parameters.get("again", ())], list[Crash])
@@ -59,7 +59,7 @@ def crashes_from_parameters(parameters: Mapping[str, Any]) -> list[Crash]:
         return []
 
 
-def crashes_to_parameters(crashes: Sequence[Crash]) -> dict[str, Any]:
+def encode_crashes_as_fault_parameters(crashes: Sequence[Crash]) -> dict[str, Any]:
     """Converts crashes to the parameters of a `crash` fault, so that a replay can repeat them."""
     first, *further = msgspec.to_builtins(list(crashes))
     return {**first, "again": further}
@@ -70,7 +70,7 @@ def describe_crashes(node: str, parameters: Mapping[str, Any]) -> str | None:
 
     Returns None if the fault with these parameters has not crashed the node.
     """
-    crashes = crashes_from_parameters(parameters)
+    crashes = parse_crashes_from_fault_parameters(parameters)
     if not crashes:
         return None
     verb = KIND_DESCRIPTIONS.get(parse_fault_kind_from_crash_method(crashes[0].method), "crashed")
@@ -79,7 +79,7 @@ def describe_crashes(node: str, parameters: Mapping[str, Any]) -> str | None:
 
 def format_crash_label(parameters: Mapping[str, Any]) -> str | None:
     """Returns a label for progress lines and the timeline, such as "kill before `create snap/*.snap` (catch-up)"."""
-    labels = [f"{crash.method} `{crash.point}` ({crash.phase})" for crash in crashes_from_parameters(parameters)]
+    labels = [f"{crash.method} `{crash.point}` ({crash.phase})" for crash in parse_crashes_from_fault_parameters(parameters)]
     return ", then ".join(labels) or None
 
 

@@ -43,7 +43,7 @@ from splitbrain.harness.faults.fault_type import (
     shuffled_copy,
 )
 from splitbrain.harness.faults.format_fault_descriptions import choose_is_or_are_by_count
-from splitbrain.harness.faults.targets import edges_between, resolve_targets
+from splitbrain.harness.faults.targets import list_links_between_node_groups, resolve_targets
 from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle
 from splitbrain.harness.net.interface import AddressPair
 from splitbrain.harness.net.partitions import PartitionTracker
@@ -96,9 +96,9 @@ def _select_blocked_edges(fault: Fault, leader: str, order: Sequence[str], previ
                 order = _swap_node_to_index(order, targets[0], 0)
             else:
                 order = _swap_node_to_index(order, leader, half)
-            return edges_between(order[:half], order[half:])
+            return list_links_between_node_groups(order[:half], order[half:])
         case "isolate-one" | "flapping":
-            return edges_between(order[:1], order[1:])
+            return list_links_between_node_groups(order[:1], order[1:])
         case "leader-hears-not" | "leader-unheard" | "one-way":
             targets = resolve_targets(fault, leader, order)
             outgoing = [(target, other) for target in targets for other in order if other not in targets]
@@ -107,22 +107,22 @@ def _select_blocked_edges(fault: Fault, leader: str, order: Sequence[str], previ
             return outgoing
         case "partial":
             target = next(iter(resolve_targets(fault, leader, order)), order[0])
-            return edges_between([target], [node for node in order if node != target][:1])
+            return list_links_between_node_groups([target], [node for node in order if node != target][:1])
         case "isolate-leader" | "isolate" | "clients-cut" | "between":
             isolated = resolve_targets(fault, leader, order)
-            return edges_between(isolated, [node for node in order if node not in isolated])
+            return list_links_between_node_groups(isolated, [node for node in order if node not in isolated])
         case "leaders-apart":
             if leader not in order:
                 leader = order[0]
             if previous_leader not in order or previous_leader == leader:
                 previous_leader = next(node for node in order if node != leader)
-            return edges_between([leader], [previous_leader])
+            return list_links_between_node_groups([leader], [previous_leader])
         case "bridge":
             # The middle node of the list is the bridge, which stays connected to both sides. It must not be the
             # leader, because the leader could then still reach every node.
             if order[half] == leader:
                 order = _swap_node_to_index(order, leader, 0)
-            return edges_between(order[:half], order[half + 1 :])
+            return list_links_between_node_groups(order[:half], order[half + 1 :])
         case "majority-ring":
             return _select_majority_ring_edges(order)
         case _:

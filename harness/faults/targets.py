@@ -58,7 +58,7 @@ def resolve_targets(fault: Fault, leader: str, node_ids: Sequence[str]) -> tuple
     return tuple(sorted(dict.fromkeys(chosen), key=lambda node: node == leader))
 
 
-def edges_between(left: Sequence[str], right: Sequence[str]) -> list[Edge]:
+def list_links_between_node_groups(left: Sequence[str], right: Sequence[str]) -> list[Edge]:
     """Returns all links between two groups of nodes, in both directions."""
     return [(a, b) for a in left for b in right] + [(b, a) for a in left for b in right]
 

@@ -310,7 +310,7 @@ def _awaited_event_kind(fault: Fault, trigger: Trigger) -> str:
     return trigger.on
 
 
-def remove_dangling_references(faults: Sequence[Fault], faults_end_ns: int) -> tuple[Fault, ...]:
+def drop_references_to_removed_faults(faults: Sequence[Fault], faults_end_ns: int) -> tuple[Fault, ...]:
     """Repairs a schedule from which faults were removed, for example by shrinking, so that no fault waits for them.
 
     Suppose that `f3` is gone. A fault that starts "once f3 is healed", or targets the nodes of `f3`, is removed too. A

@@ -23,7 +23,7 @@ import msgspec
 
 from splitbrain.harness.process.event_loop import EventLoop
 from splitbrain.harness.util.errors import HostError
-from splitbrain.harness.util.thread_safe_structs import prepare_for_threads
+from splitbrain.harness.util.thread_safe_structs import make_struct_decoding_thread_safe
 
 # This must fit the largest message: a call that starts a program, with its whole environment.
 MAX_MESSAGE_BYTES = 1 << 20
@@ -47,7 +47,7 @@ class RpcCall(msgspec.Struct):
     arguments: list[Any] = []
 
 
-@prepare_for_threads
+@make_struct_decoding_thread_safe
 class RpcReply(msgspec.Struct):
     """Holds the result of a call, or an error message."""
 

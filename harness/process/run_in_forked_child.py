@@ -36,7 +36,7 @@ MainFunction = Callable[[], int | None]
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
-def find_in_process_entry_point(command: Sequence[bytes]) -> MainFunction | None:
+def find_python_main_for_command(command: Sequence[bytes]) -> MainFunction | None:
     """If the command runs one of Splitbrain's own Python programs, returns a function that does the same work.
 
     Calling that function in a forked child is faster than starting a new Python. Returns None for other commands.

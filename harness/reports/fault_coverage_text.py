@@ -27,10 +27,10 @@ DEPTH_PHRASES = {
 
 
 def format_fault_coverage_lines(coverage: SearchCoverage, crash_points: Sequence[PointSummary]) -> list[str]:
-    return describe_coverage_map(build_fault_coverage_grid(coverage, crash_points))
+    return summarize_faults_tried_so_far(build_fault_coverage_grid(coverage, crash_points))
 
 
-def describe_coverage_map(coverage: CoverageMap) -> list[str]:
+def summarize_faults_tried_so_far(coverage: CoverageMap) -> list[str]:
     """Summarizes which faults have been tried on a store: a headline, followed by one fact per line."""
     totals = coverage.so_far
     events = [

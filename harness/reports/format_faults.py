@@ -52,7 +52,7 @@ def _format_one_way_links(links: set[tuple[str, str]]) -> str:
     return "; ".join(f"{' '.join(sources)} {BLOCKED_ARROW} {target}" for target, sources in sources_by_target.items())
 
 
-def format_evidence_lines(evidence: dict[str, Any], omit: Collection[str] = ()) -> list[str]:
+def format_observed_fault_effects(evidence: dict[str, Any], omit: Collection[str] = ()) -> list[str]:
     """Formats the observations that show a fault's effect as `name: value` lines.
 
     If a value is a long table of counters, only their sum and the largest ones are shown.

@@ -10,7 +10,7 @@ from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.format_findings import format_headline, format_reason
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.reports.sentence_splitting import capitalize_sentence, iter_split_points
-from splitbrain.harness.reports.violation_causes import describe_responding_node, is_about_user_invariant
+from splitbrain.harness.reports.violation_causes import describe_responding_node, is_user_invariant_violation
 
 OUTCOME_LABELS: dict[str, str] = {
     Outcome.PASS: "Pass",
@@ -44,7 +44,7 @@ def explain_outcome(run: RunFiles) -> list[str]:
     checker_explanation = (run.invalid_verdict or {}).get("explanation")
     if not checker_explanation or not _list_history_findings(run):
         return root_cause
-    if is_about_user_invariant(run):
+    if is_user_invariant_violation(run):
         anomaly = _format_whole_lines(str(checker_explanation).split("\n"))
     else:
         anomaly = _split_into_sentences(str(checker_explanation))

@@ -26,7 +26,7 @@ class BackendOutage(NamedTuple):
     nodes: list[str]
 
 
-def select_needed_peers(run: RunFiles, node: str, unreachable_peers: Collection[str]) -> list[str]:
+def list_unreachable_required_peers(run: RunFiles, node: str, unreachable_peers: Collection[str]) -> list[str]:
     """Returns those of the `unreachable_peers` that `node` needed in order to respond correctly.
 
     A node needs a majority of each group of nodes that it depends on, such as its own shard or its database. If at
@@ -46,7 +46,7 @@ def select_needed_peers(run: RunFiles, node: str, unreachable_peers: Collection[
     return needed_peers
 
 
-def find_backend_outage(run: RunFiles, start_ns: int, end_ns: int) -> BackendOutage | None:
+def find_fault_that_took_backend_down(run: RunFiles, start_ns: int, end_ns: int) -> BackendOutage | None:
     """Returns the first fault between `start_ns` and `end_ns` that took down a backend node, such as a database."""
     backend_nodes = {node for role in run.roles if _is_backend(role) for node in role.nodes}
     for fault in run.faults:

@@ -27,7 +27,7 @@ from splitbrain.harness.util.files import (
     JSON_DECODE_ERRORS,
     JSON_READ_ERRORS,
     lock_folder,
-    path_to_text,
+    format_path_as_text,
     temporary_path_for,
     write_atomically,
 )
@@ -235,8 +235,8 @@ def _read_index_row(metadata_path: Path, results: Path) -> RunIndexRow | None:
     report_path = folder / "report.html"
     return RunIndexRow(
         outcome=str(outcome) if outcome in tuple(Outcome) else UNFINISHED,
-        campaign=path_to_text(folder.parent.name),
-        name=path_to_text(folder.name),
+        campaign=format_path_as_text(folder.parent.name),
+        name=format_path_as_text(folder.name),
         started=format_start_time(folder.name),
         build=_read_build_name(metadata),
         cluster=str(metadata.get("cluster", "")),
@@ -250,7 +250,7 @@ def _read_index_row(metadata_path: Path, results: Path) -> RunIndexRow | None:
         reason=format_root_cause(findings),
         kind=" and ".join(violation_signatures(findings)),
         command=str(metadata.get("command", "")),
-        run=path_to_text(folder.relative_to(results)),
+        run=format_path_as_text(folder.relative_to(results)),
         link=quote(os.fsencode(report_path.relative_to(results))) if report_path.is_file() else "",
     )
 

@@ -43,10 +43,10 @@ from splitbrain.harness.reports.timeline import build_timeline_data
 from splitbrain.harness.reports.violation_causes import (
     describe_responding_node,
     explain_violation_causes,
-    is_about_user_invariant,
+    is_user_invariant_violation,
 )
 from splitbrain.harness.reports.visualiser_chapters import Walkthrough, build_run_animation_chapters
-from splitbrain.harness.util.files import path_to_text, write_atomically
+from splitbrain.harness.util.files import format_path_as_text, write_atomically
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.text import PROPERTY_STATUS_LABELS, format_count
 from splitbrain.harness.util.units import SECOND
@@ -131,7 +131,7 @@ def write_counterexample(folder: Path) -> Path | None:
     shared_variables: TemplateVariables = {
         "command": _format_rerun_command(run),
         "counterexample": build_counterexample_table_rows(run),
-        "is_invariant": is_about_user_invariant(run),
+        "is_invariant": is_user_invariant_violation(run),
         "context_facts": describe_violation_context(run),
     }
     causes = filter(None, [describe_responding_node(run), *explain_violation_causes(run)])
@@ -175,7 +175,7 @@ def _build_explanation_variables(run: RunFiles, outcome: Outcome) -> TemplateVar
         "reasons": [],
         "context_facts": [],
         "counterexample": [],
-        "is_invariant": is_about_user_invariant(run),
+        "is_invariant": is_user_invariant_violation(run),
     }
     if outcome == Outcome.VIOLATION:
         counterexample = build_counterexample_table_rows(run)
@@ -251,7 +251,7 @@ def _format_rerun_command(run: RunFiles) -> str:
     the recorded faults. The original command would now choose other faults, because it prefers untried ones.
     """
     if run.coverage is not None and get_recorded_run_outcome(run) == Outcome.VIOLATION:
-        return shlex.join([PROGRAM, "replay", path_to_text(os.path.relpath(run.folder))])
+        return shlex.join([PROGRAM, "replay", format_path_as_text(os.path.relpath(run.folder))])
     return str(run.metadata.get("command") or "")
 
 
@@ -349,5 +349,5 @@ def _list_file_links(folder: Path) -> list[_FileLink]:
             size = sum(child.stat().st_size for child in path.rglob("*") if child.is_file())
         else:
             size = path.stat().st_size
-        links.append(_FileLink(path_to_text(name), quote(os.fsencode(name)), max(1, round(size / KIBIBYTE))))
+        links.append(_FileLink(format_path_as_text(name), quote(os.fsencode(name)), max(1, round(size / KIBIBYTE))))
     return links

@@ -23,7 +23,7 @@ from splitbrain.harness.reports.fault_coverage_text import (
     format_duration,
     list_faults_preceding_violations,
 )
-from splitbrain.harness.reports.format_faults import format_evidence_lines, format_fault_targets
+from splitbrain.harness.reports.format_faults import format_observed_fault_effects, format_fault_targets
 from splitbrain.harness.reports.format_operations import abbreviate_value
 from splitbrain.harness.util.text import escape_markdown, format_count, format_markdown_code
 from splitbrain.harness.util.units import MILLISECOND, SECOND
@@ -99,7 +99,7 @@ def _html_environment() -> jinja2.Environment:
         "coverage_headline": coverage_headline,
         "duration": format_duration,
         "elapsed_since": _format_elapsed_time,
-        "evidence_lines": format_evidence_lines,
+        "evidence_lines": format_observed_fault_effects,
         "fault_targets": format_fault_targets,
         "names_before_violation": list_faults_preceding_violations,
         "setting": _format_setting_value,

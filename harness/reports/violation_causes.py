@@ -39,7 +39,7 @@ from splitbrain.harness.reports.log_excerpts import (
     select_violation_log_lines,
 )
 from splitbrain.harness.reports.node_outages import NODE_DOWN_FAMILIES, list_downtimes, list_pauses
-from splitbrain.harness.reports.role_dependencies import find_backend_outage, select_needed_peers
+from splitbrain.harness.reports.role_dependencies import find_fault_that_took_backend_down, list_unreachable_required_peers
 from splitbrain.harness.reports.run_loader import RunFiles, list_elections
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.harness.util.units import MILLISECOND, SECOND
@@ -89,7 +89,7 @@ def explain_violation_causes(run: RunFiles) -> list[str]:
     ]
 
 
-def is_about_user_invariant(run: RunFiles) -> bool:
+def is_user_invariant_violation(run: RunFiles) -> bool:
     """Returns whether the run's counterexample shows a response that breaks an invariant of the user's workload."""
     return (run.invalid_verdict or {}).get("rule") == rules.BROKEN_INVARIANT
 
@@ -186,7 +186,7 @@ def _collect_node_causes(
     ]
     # If no cause was found, at least name the last write that the response missed. Skip this if a user-defined
     # invariant was broken, because that response may not have missed any write.
-    if not sentences and not update_causes and not is_about_user_invariant(run):
+    if not sentences and not update_causes and not is_user_invariant_violation(run):
         sentences = _explain_last_unobserved_update(impossible, missing_updates)
     if conflicting_read:
         sentences.insert(0, _explain_conflicting_read(conflicting_read, impossible))
@@ -256,7 +256,7 @@ def _explain_disruptions_during(run: RunFiles, operation: RecordedOperation) -> 
     """Yields the reasons why a node should not have completed an operation: it was partitioned, paused or deposed."""
     node, start_ns, end_ns = operation.node, operation.start_ns, operation.last_event_ns
     verb = _choose_response_verb(operation)
-    if unreachable_peers := select_needed_peers(run, node, _find_peers_unreachable_throughout(run, operation)):
+    if unreachable_peers := list_unreachable_required_peers(run, node, _find_peers_unreachable_throughout(run, operation)):
         response = verb if operation.is_read else f"{verb} {_name_operation(operation)}"
         yield f"{node} was cut off from {join_with_and(unreachable_peers)}, and still {response}."
     ending = f"in the middle of {_name_operation(operation)}, and then {verb} it."
@@ -410,7 +410,7 @@ def _explain_backend_outage(
     The outage must lie between the write's acknowledgement and the response that missed the write.
     """
     for update in reversed(_filter_acknowledged_before(missing_updates, impossible)):
-        if outage := find_backend_outage(run, update.last_event_ns, impossible.last_event_ns):
+        if outage := find_fault_that_took_backend_down(run, update.last_event_ns, impossible.last_event_ns):
             crash = NODE_DOWN_PHRASES.get(outage.fault.family, f"went down ({outage.fault.description})")
             if len(outage.nodes) > 1:
                 crash = crash.replace("was ", "were ", 1)

@@ -58,7 +58,7 @@ OTHER_BUILD_STARTUP_TIMEOUT_SECONDS = 30.0
 logger = logging.getLogger("splitbrain")
 
 
-def choose_cluster_opener(cluster: str, adapter: PreparedAdapter) -> ClusterOpener:
+def choose_cluster_start_function(cluster: str, adapter: PreparedAdapter) -> ClusterOpener:
     """Returns the function that starts a cluster of real nodes. A Compose project always runs in Docker."""
     return open_compose_cluster if adapter.deployment else CLUSTER_OPENERS[cluster]
 
@@ -79,7 +79,7 @@ def check_adapter(adapter: PreparedAdapter, log: RunLog, progress: ProgressRepor
     if plan.cluster not in CLUSTER_OPENERS:
         return None
     try:
-        open_cluster = choose_cluster_opener(plan.cluster, adapter)
+        open_cluster = choose_cluster_start_function(plan.cluster, adapter)
         result = check_adapter_unless_cached(adapter, open_cluster, progress.print_message, plan.nodes)
     except ClusterError as error:
         log.add_infrastructure_error(str(error))
@@ -187,7 +187,7 @@ def _open_cluster(
         progress.print_message(warning)
     opener: Callable[..., Cluster] = partial(open_external_cluster, plan.at)
     if plan.cluster in CLUSTER_OPENERS:
-        opener = choose_cluster_opener(plan.cluster, adapter)
+        opener = choose_cluster_start_function(plan.cluster, adapter)
     return opener(
         node_ids=plan.node_ids,
         adapter=adapter,

@@ -28,7 +28,7 @@ from splitbrain.harness.driver.scenario import Scenario, default_simulator_param
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.run_dir import RunFolder
 from splitbrain.harness.runner.cluster_lifecycle import check_adapter, run_scenario_on_cluster
-from splitbrain.harness.runner.run_metadata import RunMetadata, collect_run_metadata, store_fingerprint
+from splitbrain.harness.runner.run_metadata import RunMetadata, collect_run_metadata, fingerprint_tested_store
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.runner.simulate_git_revision import (
     needs_subprocess_for_git_revision,
@@ -37,11 +37,11 @@ from splitbrain.harness.runner.simulate_git_revision import (
 from splitbrain.harness.runner.write_results import write_results
 from splitbrain.harness.search import search_history_file
 from splitbrain.harness.search.allowed_faults import uses_search_history
-from splitbrain.harness.search.extract_tried_faults import build_search_run_record
+from splitbrain.harness.search.extract_tried_faults import summarize_faults_tried_in_run
 from splitbrain.harness.search.fault_coverage import SearchCoverage, summarize_fault_coverage
 from splitbrain.harness.search.search_history import SearchHistory
 from splitbrain.harness.sim.env.environment_parameters import Conditions
-from splitbrain.harness.topology import number_nodes
+from splitbrain.harness.topology import generate_node_names
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.text import format_count, join_with_and
@@ -81,7 +81,7 @@ def run_plan(
         plan = fit_plan_to_adapter(plan, adapter.capabilities, progress.print_message)
     search_history = None
     if use_search_memory and uses_search_history(plan):
-        search_history = search_history_file.load_search_history(plan)
+        search_history = search_history_file.load_tried_fault_counts(plan)
     scenario = generate_scenario(plan, search_history)
     for warning in plan_warnings(plan, scenario.faults):
         progress.print_message(warning)
@@ -168,7 +168,7 @@ def _prepare_plan_adapter(
 
 def _require_same_nodes(plan: Plan, adapter: PreparedAdapter) -> None:
     """Raises `UsageError` if the adapter now defines other nodes than it did when the run was planned."""
-    nodes = adapter.capabilities.describe_topology(number_nodes(plan.nodes)).node_ids
+    nodes = adapter.capabilities.describe_topology(generate_node_names(plan.nodes)).node_ids
     if nodes != plan.node_ids:
         raise UsageError(
             f"this run had the nodes {join_with_and(plan.node_ids)}, but {plan.system} now has {join_with_and(nodes)}"
@@ -202,7 +202,7 @@ def _add_run_to_search(
     Returns the updated history, and a summary of how much has been tried. A failure to save the file is only printed,
     because it does not affect the outcome of this run.
     """
-    record = build_search_run_record(log, analysis, store_fingerprint(metadata))
+    record = summarize_faults_tried_in_run(log, analysis, fingerprint_tested_store(metadata))
     try:
         folder.write_json(search_history_file.RUN_RECORD_FILE, record)
         search_history = search_history_file.add_run_to_search_history(log.plan, record)

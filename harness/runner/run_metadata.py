@@ -61,7 +61,7 @@ def collect_run_metadata(
     return metadata
 
 
-def store_fingerprint(metadata: RunMetadata) -> str:
+def fingerprint_tested_store(metadata: RunMetadata) -> str:
     """Returns a string that identifies the tested code: the adapter's digest, and the store's version and digest."""
     system = metadata["system"]
     return " ".join([system["digest"], system["version"], str(metadata["build"].get("digest", ""))]).strip()

@@ -33,14 +33,14 @@ from splitbrain.harness.runner.run_result import RunResult
 NODE_PACKAGE = "raftnode"
 
 
-def differs_from_loaded_revision(build: str) -> bool:
+def is_build_from_other_git_revision(build: str) -> bool:
     """Returns whether `build` names a git revision of the built-in store other than the one that is imported here."""
     return build.startswith("git:") and os.environ.get(LOADED_REVISION_VARIABLE) != build
 
 
 def needs_subprocess_for_git_revision(plan: Plan) -> bool:
     """Returns whether a plan simulates another git revision of the built-in store, which needs a separate process."""
-    return plan.cluster == "sim" and differs_from_loaded_revision(plan.build)
+    return plan.cluster == "sim" and is_build_from_other_git_revision(plan.build)
 
 
 def run_plan_with_git_revision(plan: Plan, command: str) -> RunResult:

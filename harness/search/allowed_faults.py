@@ -11,7 +11,7 @@ from collections.abc import Collection, Sequence
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import CHAOS, Plan
 from splitbrain.harness.disk.crash_coverage import NodePhase
-from splitbrain.harness.faults.aims import expand_fault_name, is_aimed, spread_over_roles
+from splitbrain.harness.faults.aims import expand_fault_name_per_target, has_target_role_or_node, list_fault_variants_per_role
 from splitbrain.harness.faults.bitrot import BIT_ROT
 from splitbrain.harness.faults.catalog import (
     FAULT_TYPES,
@@ -84,12 +84,12 @@ def allowed_fault_kinds(plan: Plan, unavailable_types: Collection[str] = ()) -> 
         }
     for kind in enabled_opt_in_faults(plan, unavailable_types):
         kinds_by_type.setdefault(parse_fault_type_from_name(kind), []).append(kind)
-    for kinds in list_kinds_added_to_chaos(plan, unavailable_types):
+    for kinds in list_targeted_and_custom_faults(plan, unavailable_types):
         kinds_by_type.setdefault(parse_fault_type_from_name(kinds[0]), []).extend(kinds)
     return {fault_type: kinds for fault_type, kinds in kinds_by_type.items() if kinds}
 
 
-def list_kinds_added_to_chaos(plan: Plan, unavailable_types: Collection[str] = ()) -> list[list[str]]:
+def list_targeted_and_custom_faults(plan: Plan, unavailable_types: Collection[str] = ()) -> list[list[str]]:
     """Returns the faults in `--faults` that are user-defined, or that target a particular node or kind of node.
 
     Each such fault is expanded into a list of full names. For example, `kill:app` may give a list that includes
@@ -100,7 +100,7 @@ def list_kinds_added_to_chaos(plan: Plan, unavailable_types: Collection[str] = (
         fault_type = parse_fault_type_from_name(name)
         if fault_type in unavailable_types:
             continue
-        if is_aimed(name, plan.topology):
+        if has_target_role_or_node(name, plan.topology):
             groups.append(_list_aimed_kinds(name, plan.topology))
         elif fault_type in plan.custom_faults:
             groups.append(_list_aimed_kinds(name, plan.topology) if plan.roles else [name])
@@ -114,13 +114,13 @@ def _spread_kinds_over_roles(fault_type: str, kinds: Sequence[str], topology: To
     """
     if fault_type == PARTITION.name:
         return _list_aimed_kinds(fault_type, topology)
-    groups = spread_over_roles(fault_type, [kind.partition(":")[2] for kind in kinds], topology)
+    groups = list_fault_variants_per_role(fault_type, [kind.partition(":")[2] for kind in kinds], topology)
     return [f"{fault_type}:{variant}" for group in groups for variant in group]
 
 
 def _list_aimed_kinds(name: str, topology: Topology) -> list[str]:
     fault_type = parse_fault_type_from_name(name)
-    return [f"{fault_type}:{variant}" for group in expand_fault_name(name, topology) for variant in group]
+    return [f"{fault_type}:{variant}" for group in expand_fault_name_per_target(name, topology) for variant in group]
 
 
 def enabled_opt_in_faults(plan: Plan, unavailable_types: Collection[str] = ()) -> list[str]:
@@ -134,7 +134,7 @@ def enabled_opt_in_faults(plan: Plan, unavailable_types: Collection[str] = ()) -
     return names
 
 
-def unused_opt_in_faults(plan: Plan, unavailable_types: Collection[str] = ()) -> list[str]:
+def list_opt_in_faults_not_enabled(plan: Plan, unavailable_types: Collection[str] = ()) -> list[str]:
     """Returns the faults that are off by default, and that the user could add to `--faults chaos` to test more."""
     if CHAOS not in plan.faults:
         return []
@@ -204,7 +204,7 @@ def _group_named_kinds_by_type(plan: Plan) -> dict[str, list[str]]:
     kinds_by_type: dict[str, list[str]] = {}
     for name in plan.faults:
         fault_type = parse_fault_type_from_name(name)
-        if plan.roles or is_aimed(name, plan.topology):
+        if plan.roles or has_target_role_or_node(name, plan.topology):
             kinds = _list_aimed_kinds(name, plan.topology)
         elif name == fault_type:
             kinds = _list_distinct_kinds(fault_type, plan.nodes)

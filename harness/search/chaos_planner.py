@@ -22,7 +22,7 @@ import msgspec
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.crash_coverage import NodePhase
-from splitbrain.harness.faults.aimed_policy import make_aimed_policy
+from splitbrain.harness.faults.aimed_policy import make_targeted_fault_schedule_policy
 from splitbrain.harness.faults.catalog import (
     FAULT_TYPES,
     NODE_KILLING_TYPES,
@@ -36,7 +36,7 @@ from splitbrain.harness.search.allowed_faults import (
     allowed_fault_kinds,
     enabled_opt_in_faults,
     excluded_fault_types,
-    list_kinds_added_to_chaos,
+    list_targeted_and_custom_faults,
 )
 from splitbrain.harness.search.search_history import SearchHistory
 from splitbrain.harness.util.units import SECOND
@@ -82,7 +82,7 @@ def plan_chaos_schedule(
     planner = _EpisodePlanner(plan, search_history, kinds_by_type)
     # Schedule user-defined faults, and faults that the user has directed at a particular node or role, in every run.
     # Otherwise they would compete with all other faults, and might not be chosen.
-    added_kinds = [kinds[plan.seed % len(kinds)] for kinds in list_kinds_added_to_chaos(plan, unavailable_types)]
+    added_kinds = [kinds[plan.seed % len(kinds)] for kinds in list_targeted_and_custom_faults(plan, unavailable_types)]
     custom_kinds = [kind for name in plan.custom_faults for kind in kinds_by_type.get(name, ())]
     required_kinds = [*added_kinds, *enabled_opt_in_faults(plan, unavailable_types), *custom_kinds]
     faults = planner.plan_all_episodes(list(dict.fromkeys(required_kinds)))
@@ -223,7 +223,7 @@ class _EpisodePlanner:
         fault_type, _, variant = kind.partition(":")
         self._attempts_by_kind[kind] += 1
         self._planned_count_by_type[fault_type] += 1
-        policy = make_aimed_policy(fault_type, self._plan.topology)
+        policy = make_targeted_fault_schedule_policy(fault_type, self._plan.topology)
         end_ns = start_ns + self._to_scaled_ns(self._rng.uniform(*policy.timing.duration_seconds))
         order = shuffled_copy(self._rng, self._plan.node_ids)
         number = self._planned_count_by_type[fault_type]

@@ -14,7 +14,7 @@ from splitbrain.harness.analysis.run_log import RunLog, find_last_crash_fault
 from splitbrain.harness.cluster import FINAL_PHASES, Fault
 from splitbrain.harness.disk.crash_coverage import CrashAttempt, DamagedFile, NodePhase
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.describe_crash import crashes_from_parameters
+from splitbrain.harness.faults.describe_crash import parse_crashes_from_fault_parameters
 from splitbrain.harness.faults.targets import ROLE_PARAMETER
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.search.allowed_faults import fault_kind_name
@@ -22,7 +22,7 @@ from splitbrain.harness.search.search_history import FailedCrashPoint, FaultAtte
 from splitbrain.harness.util.units import SECOND
 
 
-def build_search_run_record(log: RunLog, analysis: RunAnalysis, fingerprint: str) -> SearchRunRecord:
+def summarize_faults_tried_in_run(log: RunLog, analysis: RunAnalysis, fingerprint: str) -> SearchRunRecord:
     """Returns the faults and crashes that one run has tried. `fingerprint` identifies the version of the store."""
     # A run counts as a test of its faults only if it got through the final checks, or found a violation.
     is_checked = log.completed or analysis.outcome == Outcome.VIOLATION
@@ -78,7 +78,7 @@ def _mark_failed_crash_attempts(log: RunLog, culprit: Fault | None) -> list[Cras
     different file system calls. Any of these crashes may be to blame, so the most recent crash at each call is marked.
     """
     attempts = log.crash_visits
-    crashes = crashes_from_parameters(culprit.parameters) if culprit else []
+    crashes = parse_crashes_from_fault_parameters(culprit.parameters) if culprit else []
     role = log.role_of_fault(culprit).name if culprit else ""
     latest_indexes = {(attempt.role, attempt.phase, attempt.fired_at): index for index, attempt in enumerate(attempts)}
     failed_indexes = {latest_indexes.get((role, crash.phase, crash.point)) for crash in crashes}

@@ -9,7 +9,7 @@ import msgspec
 
 from splitbrain.harness.config.plan import CHAOS, Plan
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES, parse_fault_type_from_name
-from splitbrain.harness.search.allowed_faults import allowed_fault_kinds, equivalent_fault_names, unused_opt_in_faults
+from splitbrain.harness.search.allowed_faults import allowed_fault_kinds, equivalent_fault_names, list_opt_in_faults_not_enabled
 from splitbrain.harness.search.search_history import (
     FailedCrashPoint,
     FaultKindStats,
@@ -83,7 +83,7 @@ def summarize_fault_coverage(
     if CHAOS in plan.faults:
         ruled_out = [fault_type for fault_type in SCHEDULABLE_TYPES if fault_type not in kinds_by_type]
     since_change = search_history.since_change if search_history.since_change != search_history.totals else None
-    opt_in_kinds = unused_opt_in_faults(plan, unavailable_types)
+    opt_in_kinds = list_opt_in_faults_not_enabled(plan, unavailable_types)
     return SearchCoverage(
         run.totals,
         search_history.totals,

@@ -35,7 +35,7 @@ def search_history_path(plan: Plan) -> Path:
     return Path(plan.out, MEMORY_FOLDER, f"{readable_name}-{digest}.json")
 
 
-def load_search_history(plan: Plan) -> SearchHistory:
+def load_tried_fault_counts(plan: Plan) -> SearchHistory:
     """Returns the saved search history, or an empty one. Raises `ClusterError` if the file cannot be read."""
     path = search_history_path(plan)
     try:
@@ -50,7 +50,7 @@ def load_search_history(plan: Plan) -> SearchHistory:
         ) from error
 
 
-def save_search_history(plan: Plan, search_history: SearchHistory) -> None:
+def save_tried_fault_counts(plan: Plan, search_history: SearchHistory) -> None:
     path = search_history_path(plan)
     path.parent.mkdir(parents=True, exist_ok=True)
     write_atomically(path, msgspec.json.format(msgspec.json.encode(search_history)).decode())
@@ -61,9 +61,9 @@ def add_run_to_search_history(plan: Plan, run: SearchRunRecord) -> SearchHistory
     folder = search_history_path(plan).parent
     folder.mkdir(parents=True, exist_ok=True)
     with lock_folder(folder, wait=True):
-        search_history = load_search_history(plan)
+        search_history = load_tried_fault_counts(plan)
         search_history.add_run(run)
-        save_search_history(plan, search_history)
+        save_tried_fault_counts(plan, search_history)
     return search_history
 
 

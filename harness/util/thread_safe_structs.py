@@ -14,7 +14,7 @@ import msgspec
 StructT = TypeVar("StructT", bound=msgspec.Struct)
 
 
-def prepare_for_threads(struct_type: type[StructT]) -> type[StructT]:
+def make_struct_decoding_thread_safe(struct_type: type[StructT]) -> type[StructT]:
     """A class decorator that makes a msgspec struct safe to decode from several threads.
 
     msgspec analyzes a struct type at its first use, and can crash if another thread uses the type meanwhile. So this

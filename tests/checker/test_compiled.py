@@ -33,7 +33,7 @@ from splitbrain.checker.search.algorithm_dispatch import ObjectSearch
 from splitbrain.checker.search.compiled_breadth_first_search import CompiledSweep
 from splitbrain.checker.search.encode_operations_as_arrays import OrderFound, ProblemArrays, Refuted
 from splitbrain.checker.search.encode_operations_as_integers import Problem
-from splitbrain.checker.transactions.jit import override_compile_threshold
+from splitbrain.checker.transactions.jit import override_min_input_size_for_jit
 from splitbrain.checker.verdict import GaveUp, Invalid, Valid
 from tests.checker import test_agreement
 from tests.checker.test_agreement import LIST_SHAPES, LOCK_SHAPES, REGISTER_SHAPES, STRING_SHAPES
@@ -407,7 +407,7 @@ def test_zones_give_the_same_result_in_plain_python_and_compiled() -> None:
             assert len(resolved.evidence) == 2
             continue
         result = unique_value_registers.check_register_with_unique_values(resolved, witness=True)
-        with override_compile_threshold(0):
+        with override_min_input_size_for_jit(0):
             assert str(unique_value_registers.check_register_with_unique_values(resolved, witness=True)) == str(result)
         decided += not isinstance(result, GaveUp)
         assert not isinstance(result, Refuted) or 1 <= len(result.evidence) <= 4

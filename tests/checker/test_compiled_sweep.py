@@ -272,6 +272,6 @@ def test_kernel_cache_key_includes_the_source_checksum() -> None:
     """Numba only tracks the kernel's own file, but the kernel also contains code from other files."""
     empty = encode_operations_as_arrays.convert_problem_lists_to_arrays(Problem(Register(), ()))
     CompiledSweep(empty, None, make_meter(), 1).decide()
-    signatures = [str(signature) for signature in breadth_first_numba_loops.run_frontier_sweep.signatures]  # type: ignore[attr-defined]
+    signatures = [str(signature) for signature in breadth_first_numba_loops.run_breadth_first_search_loop.signatures]  # type: ignore[attr-defined]
     assert signatures
     assert all(f"omitted(default={numba_helpers.SOURCE_CHECKSUM})" in signature for signature in signatures)

@@ -9,7 +9,7 @@ from splitbrain.workloads.arrivals import NEVER, Invocation, TimeoutSampler
 from splitbrain.workloads.generator import Op
 from splitbrain.workloads.mix import WorkloadMix
 from splitbrain.workloads.register import REGISTER
-from splitbrain.workloads.scripted import NO_PROCESS, PlannedOp, ScriptedLoad, planned_ops_from_events
+from splitbrain.workloads.scripted import NO_PROCESS, PlannedOp, ScriptedLoad, extract_operations_to_replay
 
 
 def make_timeouts() -> TimeoutSampler:
@@ -94,7 +94,7 @@ def test_planned_ops_come_from_invocations_without_the_final_reads() -> None:
         {**common, "t": 7, "value": 2},
         {**common, "t": 8, "f": "read", "value": None, "patience": [4000, 1000], "final": True},
     ]
-    operations = planned_ops_from_events(events)
+    operations = extract_operations_to_replay(events)
     assert operations == (
         PlannedOp(5, 3, "append", "append", "a1", 1, 900, 400),
         PlannedOp(7, 3, "append", "append", "a1", 2),

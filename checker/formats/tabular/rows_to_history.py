@@ -20,7 +20,7 @@ from ...history import (
     Op,
     get_event_process,
     rename_columns_clashing_with_event_fields,
-    split_completion_value,
+    parse_completion_value_as_result,
 )
 from ...models.http_status_outcomes import USUAL_STATUSES, status_code
 from ...report_ignored_input import Ignored, IgnoredKind
@@ -415,7 +415,7 @@ class _TableReader:
                 value = result
             outcome = self._determine_outcome(row, statuses[index], ends[index], result, errors[index])
             start, end = _validate_interval(row, outcome, starts[index], ends[index])
-            result, result_fields = split_completion_value(outcome, value, result)
+            result, result_fields = parse_completion_value_as_result(outcome, value, result)
             operations.append(
                 Op(
                     process=self._determine_process(processes[index], index),

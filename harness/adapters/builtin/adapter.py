@@ -26,9 +26,9 @@ class Splitbrain(System):
 
     def prepare(self) -> Mapping[str, Any]:
         # This import is slow, and the client processes, which also load this adapter, do not need it.
-        from splitbrain.harness.adapters.builtin.resolve_node_builds import prepare_build_settings
+        from splitbrain.harness.adapters.builtin.resolve_node_builds import build_node_launch_settings
 
-        return prepare_build_settings(self.build or "current", self.settings)
+        return build_node_launch_settings(self.build or "current", self.settings)
 
     @property
     def environment(self) -> Mapping[str, str]:  # type: ignore[override]

@@ -131,15 +131,15 @@ def get_simulator_overrides_for_bug(build: str) -> dict[str, Any]:
     return overrides
 
 
-def prepare_build_settings(build_name: str, settings: Mapping[str, Any]) -> dict[str, Any]:
+def build_node_launch_settings(build_name: str, settings: Mapping[str, Any]) -> dict[str, Any]:
     """Returns the command line, environment and image with which the built-in adapter starts a build's nodes.
 
     `settings` has the key `cluster`, and optionally `limits`. Raises the errors of `resolve_build` and
-    `add_limits_to_command_line`.
+    `add_raft_settings_to_command_line`.
     """
     build = resolve_build(build_name, settings["cluster"])
     if limits := settings.get("limits"):
-        build = add_limits_to_command_line(build, msgspec.convert(limits, Limits))
+        build = add_raft_settings_to_command_line(build, msgspec.convert(limits, Limits))
     if settings["cluster"] == "local":
         program, environment = build.argv, build.env
     else:
@@ -268,7 +268,7 @@ def hash_simulator_sources() -> str:
     return hash_source_files(PROJECT_ROOT, SIMULATOR_SOURCE_PATHS)
 
 
-def add_limits_to_command_line(build: NodeBuild, limits: Limits) -> NodeBuild:
+def add_raft_settings_to_command_line(build: NodeBuild, limits: Limits) -> NodeBuild:
     """Returns a copy of `build` whose command line sets the node's `limits`, such as the snapshot interval.
 
     Some builds contain a deliberate bug that needs a specific value for a limit. That value is never overridden.

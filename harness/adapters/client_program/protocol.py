@@ -10,7 +10,7 @@ from typing import Any, Literal
 import msgspec
 
 from splitbrain.harness.adapters.validate_operation_results import format_value
-from splitbrain.harness.util.thread_safe_structs import prepare_for_threads
+from splitbrain.harness.util.thread_safe_structs import make_struct_decoding_thread_safe
 
 PROTOCOL_VERSION = 1
 LOGGING_ADVICE = "Its standard output is only for responses, one on each line: write logs to standard error"
@@ -42,7 +42,7 @@ class Hello(msgspec.Struct):
     settings: dict[str, Any]
 
 
-@prepare_for_threads
+@make_struct_decoding_thread_safe
 class Ready(msgspec.Struct):
     """The first line that a program writes."""
 
@@ -64,7 +64,7 @@ class Request(msgspec.Struct, kw_only=True):
 
 
 # Reject unknown fields. Otherwise, if a program misspelled "value", every read would seem to return null.
-@prepare_for_threads
+@make_struct_decoding_thread_safe
 class Response(msgspec.Struct, forbid_unknown_fields=True):
     """The outcome of a request. Optional fields may be null, since many JSON libraries cannot leave them out."""
 
@@ -78,7 +78,7 @@ class Response(msgspec.Struct, forbid_unknown_fields=True):
     unreachable: bool | None = None
 
 
-def convert_argument(f: str, value: Any) -> Any:
+def stringify_operation_argument(f: str, value: Any) -> Any:
     """Converts an operation's argument to the form in which it is sent to an external client program.
 
     Values that the store must save become strings, just as they do for the methods of a Python adapter.
@@ -102,7 +102,7 @@ def encode_line(message: Hello | Request) -> bytes:
     return msgspec.json.encode(message, enc_hook=str) + b"\n"
 
 
-def validate_ready(line: bytes) -> None:
+def validate_handshake_line(line: bytes) -> None:
     """Raises `ProtocolError` unless the first line that a client program prints names our protocol version."""
     try:
         version = msgspec.json.decode(line, type=Ready).protocol

@@ -24,10 +24,10 @@ from splitbrain.harness.adapters.client_program.protocol import (
     NodeDescription,
     ProtocolError,
     Request,
-    convert_argument,
+    stringify_operation_argument,
     decode_response,
     encode_line,
-    validate_ready,
+    validate_handshake_line,
 )
 from splitbrain.harness.adapters.declared_settings import read_declared_settings
 from splitbrain.harness.adapters.loader import FALLBACK_METHODS
@@ -105,7 +105,7 @@ class ProgramSession:
         if self._is_ready:
             return
         try:
-            self._receive(validate_ready, deadline)
+            self._receive(validate_handshake_line, deadline)
         except TimeoutError:
             problem = f'has not written and flushed {{"protocol": {PROTOCOL_VERSION}}}'
             if time.monotonic() - self._started_at > START_TIMEOUT_SECONDS:
@@ -142,7 +142,7 @@ class ProgramSession:
 
         Returns the result or raises an exception such as `NotDone`, just like a method of a Python adapter.
         """
-        value = request.value if request.passes_values else convert_argument(f, request.value)
+        value = request.value if request.passes_values else stringify_operation_argument(f, request.value)
         message = Request(
             f=f, key=request.key, value=value, node=node.name, address=node.address, operation=node.operation
         )

@@ -103,7 +103,7 @@ def evaluate_consensus_properties(log: RunLog, raft: RaftCheck, *, requires_majo
     ]
 
 
-def find_minority_write(log: RunLog) -> str | None:
+def find_write_acked_by_minority(log: RunLog) -> str | None:
     """Describes the first update that a node acknowledged while it was in a minority, or returns None."""
     if next(_find_minority_periods(log), None) is None:
         return None

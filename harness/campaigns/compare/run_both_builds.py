@@ -46,7 +46,7 @@ from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.reports.run_index import write_run_index_page
 from splitbrain.harness.run_dir import ResultsWriteError
 from splitbrain.harness.runner.run_result import RunResult, make_interrupted_result
-from splitbrain.harness.runner.simulate_git_revision import differs_from_loaded_revision, require_compatible_revision
+from splitbrain.harness.runner.simulate_git_revision import is_build_from_other_git_revision, require_compatible_revision
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.files import write_atomically
 from splitbrain.harness.util.progress import ProgressReporter
@@ -149,7 +149,7 @@ def prepare_comparison_plan(spec: ComparisonSpec, progress: ProgressReporter) ->
         validate_plan(replace(plan, build=build))
         # The result is not needed. The call only checks that the build exists, and raises an error otherwise.
         compute_store_digest(plan.system, build, plan.cluster, progress.print_message, plan.options)
-        if plan.cluster == "sim" and differs_from_loaded_revision(build):
+        if plan.cluster == "sim" and is_build_from_other_git_revision(build):
             require_compatible_revision(build)
     require_file_descriptors(plan)
     if spec.plan.seconds or plan.system == BUILTIN or not plan.faults:

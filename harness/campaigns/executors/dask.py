@@ -99,7 +99,7 @@ class DaskPool(WorkerPool):
         return len(self._jobs_by_future) < max(1, JOBS_PER_THREAD * self.count_threads())
 
     def submit_job(self, job: Job) -> None:
-        memory = search_history_file.load_search_history(job.plan) if uses_search_history(job.plan) else None
+        memory = search_history_file.load_tried_fault_counts(job.plan) if uses_search_history(job.plan) else None
         future = self._client.submit(
             dask_task.run_job_on_worker,
             self._source_future,

@@ -27,7 +27,7 @@ def main() -> None:
         job = msgspec.json.decode(job_json, type=Job)
         job = replace(job, plan=replace(job.plan, out=folder.decode().strip()))
         if job.memory is not None:
-            search_history_file.save_search_history(job.plan, job.memory)
+            search_history_file.save_tried_fault_counts(job.plan, job.memory)
         result_pipe.write(msgspec.json.encode(run_job(job)) + b"\n")
         result_pipe.flush()
 

@@ -12,7 +12,7 @@ from splitbrain.harness.campaigns.failure_groups import GroupStatus, GroupSummar
 from splitbrain.harness.campaigns.fault_coverage import build_role_tables_by_store, sum_fault_coverage_by_store
 from splitbrain.harness.config.rerun_command import describe_non_default_fields
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.reports.fault_coverage_text import describe_coverage_map
+from splitbrain.harness.reports.fault_coverage_text import summarize_faults_tried_so_far
 from splitbrain.harness.reports.templates import render_markdown_document
 from splitbrain.harness.sim.coverage.counters import COVERAGE_PROBES
 from splitbrain.harness.util.text import escape_for_terminal, format_count, join_with_and
@@ -32,7 +32,7 @@ def render_markdown_summary(report: CampaignReport, groups: Sequence[GroupSummar
         outcome_counts=", ".join(f"{count:,} {outcome}" for outcome, count in counts.items() if count) or "none",
         run_seconds=sum(tally.wall_seconds for tally in tallies),
         scope_notes=describe_how_much_was_tested(report),
-        coverage={store: describe_coverage_map(coverage) for store, coverage in coverage_maps.items()},
+        coverage={store: summarize_faults_tried_so_far(coverage) for store, coverage in coverage_maps.items()},
         role_tables=build_role_tables_by_store(report.results),
         groups=groups,
         format_rate=format_failure_rate,

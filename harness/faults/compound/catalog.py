@@ -15,7 +15,7 @@ from splitbrain.harness.faults.compound.run_in_simulator import (
     end_simulated_compound_fault,
     start_simulated_compound_fault,
 )
-from splitbrain.harness.faults.compound.run_on_real_nodes import run_real_compound_fault, track_syncs_if_possible
+from splitbrain.harness.faults.compound.run_on_real_nodes import run_real_compound_fault, try_start_tracking_fsyncs
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -55,7 +55,7 @@ def list_supported_compound_faults(excluded_types: Collection[str], *, node_coun
     ]
 
 
-def expand_to_possible_compound_faults(
+def expand_compound_fault_name(
     names: Sequence[str], excluded_types: Collection[str], *, node_count: int, has_leader: bool
 ) -> tuple[str, ...]:
     """Narrows down the name `compound` in a fault list, if this cluster can run only some multi-step faults.
@@ -94,7 +94,7 @@ COMPOUND = FaultType(
     real=RealImplementation(
         lambda lifecycle, ctx, _targets: run_real_compound_fault(COMPOUND_FAULTS[lifecycle.fault.kind], lifecycle, ctx),
         unsupported_reason=partition_unsupported_reason,
-        before_load=track_syncs_if_possible,
+        before_load=try_start_tracking_fsyncs,
     ),
     simulated=SimulatedImplementation(
         lambda ctx, active: start_simulated_compound_fault(COMPOUND_FAULTS[active.fault.kind], ctx, active),

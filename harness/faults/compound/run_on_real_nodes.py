@@ -8,7 +8,7 @@ from functools import partial
 
 from splitbrain.harness.cluster import Edge
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.clock_skew import FROZEN_RATE_PPM, apply_to_node_clocks
+from splitbrain.harness.faults.clock_skew import FROZEN_RATE_PPM, call_on_each_process_clock
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext
 from splitbrain.harness.faults.compound.compound_fault_definition import MIN_NODES, CompoundFault
 from splitbrain.harness.faults.compound.fault_injection_interface import Injection
@@ -172,15 +172,15 @@ class RealControls:
 
     def _make_clock_lag(self, name: str, clock_id: int, rate_ppm: int = 0, jump_ns: int = 0) -> Injection:
         node = self.ctx.nodes[name]
-        apply_to_node_clocks(node, lambda clocks: clocks.skew_clock(clock_id, rate_ppm, jump_ns))
+        call_on_each_process_clock(node, lambda clocks: clocks.skew_clock(clock_id, rate_ppm, jump_ns))
 
         def verify_clock_is_behind() -> bool | None:
-            offsets_ns = apply_to_node_clocks(node, lambda clocks: clocks.offset_ns(clock_id))
+            offsets_ns = call_on_each_process_clock(node, lambda clocks: clocks.offset_ns(clock_id))
             if not offsets_ns:
                 return None
             return min(offsets_ns.values()) < 0
 
-        undo = partial(apply_to_node_clocks, node, ProcessClocks.reset_clocks)
+        undo = partial(call_on_each_process_clock, node, ProcessClocks.reset_clocks)
         return Injection("clock", undo, verify_clock_is_behind)
 
 
@@ -193,7 +193,7 @@ def get_real_cluster_controls(script: Script) -> RealControls:
     return script.controls
 
 
-def track_syncs_if_possible(ctx: FaultContext) -> None:
+def try_start_tracking_fsyncs(ctx: FaultContext) -> None:
     """Starts to track which data the nodes have synced, in preparation for power cuts. Does nothing if unsupported."""
     if ctx.optional_disks is not None:
         with suppress(HostError):
@@ -247,7 +247,7 @@ def _compound_unsupported_reason(compound: CompoundFault, controls: RealControls
                 return ctx.no_disks_reason
             ctx.disks.sync_counts(node.name)
         if "clock" in compound.fault_types:
-            apply_to_node_clocks(node, lambda clocks: clocks.offset_ns(CLOCK_MONOTONIC))
+            call_on_each_process_clock(node, lambda clocks: clocks.offset_ns(CLOCK_MONOTONIC))
     except HostError as error:
         return str(error)
     return None

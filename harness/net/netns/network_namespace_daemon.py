@@ -32,7 +32,7 @@ from splitbrain.harness.process.rpc_server import (
 )
 from splitbrain.harness.process.run_in_forked_child import (
     enter_netns_and_chdir,
-    find_in_process_entry_point,
+    find_python_main_for_command,
     start_forked_child,
 )
 from splitbrain.harness.process.setns import call_in_netns, create_netns
@@ -90,7 +90,7 @@ class NamespaceDaemon(ReapingRpcServer):
 
         try:
             netns_path = self._ensure_netns(address)
-            if program_main := find_in_process_entry_point(command):
+            if program_main := find_python_main_for_command(command):
                 prepare_child = partial(enter_netns_and_chdir, netns_path, environment, folder)
                 pid = start_forked_child(program_main, stdio_fds, prepare_child)
             else:

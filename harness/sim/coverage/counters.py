@@ -218,7 +218,7 @@ class Coverage(msgspec.Struct):
 
     def as_dict(self) -> dict[str, Any]:
         """Returns the coverage table, and the numbers of distinct cluster states and state changes, for JSON output."""
-        rows = coverage_rows(self)
+        rows = build_coverage_table_rows(self)
         return {
             "runs": self.runs,
             "states": len(self.states),
@@ -228,7 +228,7 @@ class Coverage(msgspec.Struct):
         }
 
 
-def coverage_rows(coverage: Coverage) -> list[ProbeCoverageRow]:
+def build_coverage_table_rows(coverage: Coverage) -> list[ProbeCoverageRow]:
     """Returns one table row for each situation in `COVERAGE_PROBES`. Situations that never occurred come last."""
     rows = [
         ProbeCoverageRow(name, description, coverage.runs_by_probe.get(name, 0), coverage.hits_by_probe.get(name, 0))

@@ -48,7 +48,7 @@ def record_arrived_requests(cluster: ClusterShadow, node: NodeShadow, event: Arr
             node.pending_reads[token] = cluster.commit
 
 
-def record_commands_appended_after_transfer(node: NodeShadow) -> None:
+def record_indexes_of_deferred_commands(node: NodeShadow) -> None:
     """Records the log indexes of client commands that had to wait because of a leadership transfer.
 
     A leader appends no commands during a transfer. So the index of such a command is unknown when it arrives, and is

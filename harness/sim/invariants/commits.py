@@ -186,7 +186,7 @@ def _check_new_match_index(cluster: ClusterShadow, leader: NodeShadow, peer: str
         raise_violation("match-is-true", leader, message)
 
 
-def check_leader_disk_timeout(leader: NodeShadow) -> None:
+def check_leader_resigns_on_disk_stall(leader: NodeShadow) -> None:
     """Checks that a leader steps down if one of its disk writes has been pending for too long (Raft thesis 6.2).
 
     Otherwise its heartbeats would keep the other nodes from replacing a leader whose disk hangs.

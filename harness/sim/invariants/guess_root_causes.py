@@ -17,7 +17,7 @@ from splitbrain.harness.sim.invariants.shadow_state import (
     NodeShadow,
     StateFingerprint,
     VoterGroups,
-    encode_state,
+    serialize_state_machine,
     is_quorum,
     voter_groups,
 )
@@ -182,7 +182,7 @@ def explain_wrong_applied_state(
     applied = node.core.applied
     new_indexes = range(previous_applied + 1, applied + 1)
     if len(new_indexes) <= MAX_REPLAYED_STEP_ENTRIES:
-        node_state = encode_state(node.core.state)
+        node_state = serialize_state_machine(node.core.state)
 
         def yields_node_state(*indexes: int) -> bool:
             all_indexes = [*range(1, previous_applied + 1), *indexes]
@@ -214,7 +214,7 @@ def _explain_fingerprint_mismatch(actual: StateFingerprint, expected: StateFinge
 def explain_wrong_restored_state(cluster: ClusterShadow, node: NodeShadow) -> Cause:
     """Describes how a state that was restored from a snapshot differs from the correct state."""
     index, max_sessions = node.core.applied, node.core.limits.sessions
-    actual = _decode_state_parts(encode_state(node.core.state))
+    actual = _decode_state_parts(serialize_state_machine(node.core.state))
     expected = _decode_state_parts(cluster.encode_state_at(index, max_sessions))
     missing = expected.keys() - actual.keys()
     extra = actual.keys() - expected.keys()
@@ -243,7 +243,7 @@ def explain_wrong_restored_state(cluster: ClusterShadow, node: NodeShadow) -> Ca
 
 
 def _decode_state_parts(encoded_state: bytes) -> StateParts:
-    """Splits the result of `encode_state` into its keys and sessions."""
+    """Splits the result of `serialize_state_machine` into its keys and sessions."""
     data, sessions = msgpack.decode(encoded_state)
     parts: StateParts = {("key", key): value for key, value in data}
     parts.update({("client", name): session for name, *session in sessions})

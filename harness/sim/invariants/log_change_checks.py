@@ -6,7 +6,7 @@ from splitbrain.harness.sim.invariants.guess_root_causes import (
     explain_wrong_configuration,
     explain_wrong_restored_state,
 )
-from splitbrain.harness.sim.invariants.shadow_state import ClusterShadow, NodeShadow, encode_state, raise_violation
+from splitbrain.harness.sim.invariants.shadow_state import ClusterShadow, NodeShadow, serialize_state_machine, raise_violation
 from splitbrain.harness.sim.invariants.whole_cluster_checks import find_joint_consensus_error
 from splitbrain.raftnode.messages import Effect, Persist, SnapshotReady
 from splitbrain.raftnode.replica import LEADER
@@ -174,6 +174,6 @@ def check_restored_state(cluster: ClusterShadow, node: NodeShadow) -> None:
     if index > cluster.commit:
         message = f"restores a state of index {index}; {cluster.commit} is committed"
         raise_violation("state-machine-safety", node, message)
-    if encode_state(core.state) != cluster.encode_state_at(index, core.limits.sessions):
+    if serialize_state_machine(core.state) != cluster.encode_state_at(index, core.limits.sessions):
         message = f"has restored index {index} and differs from a correct state machine"
         raise_violation("same-state", node, message, explain_wrong_restored_state(cluster, node))

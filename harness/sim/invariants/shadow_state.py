@@ -168,7 +168,7 @@ def fingerprint_state(state: State, entry: Entry) -> StateFingerprint:
     return len(state.data), len(state.sessions), value, session.sequence if session is not None else 0
 
 
-def encode_state(state: State) -> bytes:
+def serialize_state_machine(state: State) -> bytes:
     """Serializes a whole state machine, so that two states can be compared as bytes.
 
     This is stricter than Python's `==`. The client sessions must be in the same order, and the values 1, 1.0 and True
@@ -243,7 +243,7 @@ class ClusterShadow:
         state = State()
         for index in indexes:
             apply(KEY_VALUE, state, self.entries[index], index, max_sessions)
-        return encode_state(state)
+        return serialize_state_machine(state)
 
     def is_retried_request(self, index: int) -> bool:
         """Returns whether the committed entry at `index` repeats a request that was committed earlier."""

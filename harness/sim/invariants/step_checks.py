@@ -131,7 +131,7 @@ class InvariantChecker(StepObserver):
         elif type(event) is SnapshotReady:
             log_change_checks.check_durable_snapshot(self.shadow, node, event)
         if node.parked_tokens:
-            client_response_checks.record_commands_appended_after_transfer(node)
+            client_response_checks.record_indexes_of_deferred_commands(node)
         # Most inputs change none of the following values. Comparing them as one tuple is a quick way to skip the slower
         # checks in that case.
         digest = node.core_digests[-1]
@@ -143,7 +143,7 @@ class InvariantChecker(StepObserver):
             log_change_checks.check_node_uses_latest_configuration(node)
         if core.role == LEADER:
             if was_leader and node.persist_issued_ns:
-                commits.check_leader_disk_timeout(node)
+                commits.check_leader_resigns_on_disk_stall(node)
             commits.check_leader_match_indexes_and_commit(self.shadow, node, event)
         node.configuration_before_step = node.configurations[-1]
 

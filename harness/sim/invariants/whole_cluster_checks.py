@@ -9,7 +9,7 @@ from __future__ import annotations
 from splitbrain.harness.sim.invariants.shadow_state import (
     ClusterShadow,
     NodeShadow,
-    encode_state,
+    serialize_state_machine,
     highest_value_reached_by_quorum,
     raise_violation,
 )
@@ -181,6 +181,6 @@ def _check_applied_states(cluster: ClusterShadow, running_nodes: list[NodeShadow
         for index in range(reference_index + 1, core.applied + 1):
             apply(KEY_VALUE, reference_state, cluster.entries[index], index, core.limits.sessions)
         reference_index = core.applied
-        if encode_state(core.state) != encode_state(reference_state):
+        if serialize_state_machine(core.state) != serialize_state_machine(reference_state):
             message = f"has applied up to {reference_index} and differs from a correct state machine"
             raise_violation("same-state", node, message)

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from splitbrain.checker.formats import input_byte_reader, jepsen, jsonl
 from splitbrain.checker.formats.edn import to_edn
 from splitbrain.checker.formats.fast_reader import FastPathError
-from splitbrain.checker.formats.history_loader import FORMATS, load, read_history_slow_path
+from splitbrain.checker.formats.history_loader import FORMATS, load, read_history_with_general_parser
 from splitbrain.checker.formats.input_byte_reader import Source
 from splitbrain.checker.formats.tabular.timestamps import scale_to_nanoseconds
 from splitbrain.checker.history import HistoryError, Op
@@ -118,7 +118,7 @@ def floats_to_ints(value: Any) -> Any:
 def run_general_reader(text: str, name: str) -> tuple[list[str], str | None]:
     """Returns the general reader's operations and its error message, if any."""
     try:
-        history = read_history_slow_path(Source(text.encode()), FORMATS[name])
+        history = read_history_with_general_parser(Source(text.encode()), FORMATS[name])
     except HistoryError as error:
         return [], str(error)
     return [normalized_repr(op) for op in history], None
@@ -211,7 +211,7 @@ def test_fast_reader_accepts_ordinary_histories(name: str, format_event: Any, mo
         for event_type, value in (("invoke", None), ("ok", n))
     ]
     assert compare_readers("\n".join(map(format_event, keyed)), name)
-    history = read_history_slow_path(Source("\n".join(map(format_event, keyed)).encode()), FORMATS[name])
+    history = read_history_with_general_parser(Source("\n".join(map(format_event, keyed)).encode()), FORMATS[name])
     assert [op.key for op in history] == list(range(9))
 
 

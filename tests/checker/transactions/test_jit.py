@@ -10,7 +10,7 @@ from splitbrain.checker import History, check, make_model
 from splitbrain.checker.search import precompile
 from splitbrain.checker.search.numba_helpers import jit_compile_with_callees
 from splitbrain.checker.transactions import numba_kernels
-from splitbrain.checker.transactions.jit import override_compile_threshold
+from splitbrain.checker.transactions.jit import override_min_input_size_for_jit
 from tests.support.checker import transaction_histories as stores
 
 LEVELS = ("strict", "stale", "snapshot", "committed")
@@ -27,9 +27,9 @@ def _simulate_histories() -> list[History]:
 
 
 def test_compiled_and_interpreted_kernels_agree() -> None:
-    with override_compile_threshold(1 << 62):
+    with override_min_input_size_for_jit(1 << 62):
         interpreted = [_summarize_verdict(history) for history in _simulate_histories()]
-    with override_compile_threshold(0):
+    with override_min_input_size_for_jit(0):
         assert [_summarize_verdict(history) for history in _simulate_histories()] == interpreted
     assert {kind for counts in interpreted for kind in counts} >= {"valid", "invalid", "G-single", "G2-item"}
 
@@ -47,7 +47,7 @@ def test_columnar_and_object_histories_give_the_same_anomalies() -> None:
 def test_each_kernel_is_compiled_for_one_signature_only() -> None:
     """A call with other column types would silently trigger another compilation in the middle of a check."""
     precompile.compile_transaction_loops()
-    with override_compile_threshold(0):
+    with override_min_input_size_for_jit(0):
         for history in _simulate_histories():
             check(history, make_model("list-append"))
             check(stores.as_registers(history), make_model("rw-register"))
@@ -59,6 +59,6 @@ def test_each_kernel_is_compiled_for_one_signature_only() -> None:
     compiled_kernels: list[Any] = [
         jit_compile_with_callees(function)
         for function in functions
-        if function is not numba_kernels.track_rw_edges_on_path
+        if function is not numba_kernels.get_path_state_after_edge
     ]
     assert [len(kernel.signatures) for kernel in compiled_kernels] == [1] * len(compiled_kernels)

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from splitbrain.harness.adapters.catalog import find_adapter
-from splitbrain.harness.adapters.loader import AdapterChoice, load_and_prepare
+from splitbrain.harness.adapters.loader import AdapterChoice, load_adapter_and_call_prepare
 from splitbrain.harness.adapters.randomized_settings import choose_random_setting_values
 from splitbrain.harness.config.adapt_plan_to_store import fit_plan_to_adapter
 from splitbrain.harness.config.plan import Plan
@@ -50,7 +50,7 @@ CHAOS = Plan(system="store.py", faults=("chaos",), nodes=3)
 def load(tmp_path):
     file = tmp_path / "store.py"
     file.write_text(ADAPTER)
-    return lambda name, **choice: load_and_prepare(AdapterChoice(str(file), name, settings={"seed": 1}, **choice))
+    return lambda name, **choice: load_adapter_and_call_prepare(AdapterChoice(str(file), name, settings={"seed": 1}, **choice))
 
 
 def test_consecutive_seeds_cover_all_values_evenly_and_in_all_combinations():
@@ -131,7 +131,7 @@ def test_a_shipped_adapter_starts_the_program_that_set_names(tmp_path, monkeypat
         choice = msgspec.structs.replace(
             find_adapter("etcd"), settings={"cluster": "local"}, options=(f"program={program}",)
         )
-        return load_and_prepare(choice)
+        return load_adapter_and_call_prepare(choice)
 
     assert load_etcd("./etcd").version_command == [str(tmp_path / "etcd"), "--version"]
     with pytest.raises(UsageError, match="there is no executable file at"):

@@ -13,8 +13,8 @@ from splitbrain.harness.adapters.api import Node, System, record_connect_event
 from splitbrain.harness.adapters.client_threads import AdapterClient, ClientGroup
 from splitbrain.harness.adapters.responding_node import (
     RESPONDERS_FILE,
-    get_corrected_responder,
-    get_history_node,
+    get_actual_responding_node,
+    get_node_recorded_in_history,
 )
 from splitbrain.harness.cluster import Completion, OperationRequest
 from splitbrain.harness.reports.counterexample import find_nonlinearizable_operation
@@ -33,7 +33,7 @@ def find_nodes(system: System) -> tuple[str, str | None]:
     request = OperationRequest(0, "c0-1", "read", "k", None, "", 60 * SECOND, 60 * SECOND)
     AdapterClient(ClientGroup(system, NODES, "n1", completions.put), iter([request]))
     attempts = completions.get(timeout=60).attempts
-    return get_history_node(attempts[-1]), get_corrected_responder(attempts)
+    return get_node_recorded_in_history(attempts[-1]), get_actual_responding_node(attempts)
 
 
 class Library(System):

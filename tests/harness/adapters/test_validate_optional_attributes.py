@@ -6,7 +6,7 @@ import pytest
 
 from splitbrain.harness.adapters.admin_method_calls import OperatorCalls
 from splitbrain.harness.adapters.catalog import prepare_adapter
-from splitbrain.harness.adapters.loader import AdapterChoice, AdapterError, load_and_prepare
+from splitbrain.harness.adapters.loader import AdapterChoice, AdapterError, load_adapter_and_call_prepare
 
 HEAD = """
 from splitbrain.systems import System
@@ -34,7 +34,7 @@ def write_adapter(folder, body):
 
 
 def load_capabilities(folder, body):
-    return load_and_prepare(AdapterChoice(write_adapter(folder, body))).capabilities
+    return load_adapter_and_call_prepare(AdapterChoice(write_adapter(folder, body))).capabilities
 
 
 def test_declarations_are_copied_into_the_capabilities(tmp_path):

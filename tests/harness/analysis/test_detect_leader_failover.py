@@ -11,7 +11,7 @@ from splitbrain.harness.analysis.pass_criteria import evaluate_pass_criteria
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.faults.targets import edges_between
+from splitbrain.harness.faults.targets import list_links_between_node_groups
 
 NODES = ("n1", "n2", "n3")
 FAILOVER_CRITERION = "leaders replaced while they slept or were cut off"
@@ -32,7 +32,7 @@ def make_run_log(
     )
 
 
-ISOLATED = {"edges": edges_between(["n1"], ["n2", "n3"])}
+ISOLATED = {"edges": list_links_between_node_groups(["n1"], ["n2", "n3"])}
 
 
 @pytest.mark.parametrize(
@@ -47,7 +47,7 @@ ISOLATED = {"edges": edges_between(["n1"], ["n2", "n3"])}
         ("partition", "isolate-leader", ISOLATED, [], LeaderAbsence(10, None)),
         ("partition", "leader-unheard", {"edges": [("n1", "n2"), ("n1", "n3")]}, [], LeaderAbsence(10, None)),
         ("partition", "leader-hears-not", {"edges": [("n2", "n1"), ("n3", "n1")]}, [], None),
-        ("partition", "leaders-apart", {"edges": edges_between(["n1"], ["n2"])}, [], None),
+        ("partition", "leaders-apart", {"edges": list_links_between_node_groups(["n1"], ["n2"])}, [], None),
         ("partition", "clients-cut", ISOLATED, [], None),
         ("kill", "kill", {"nodes": ["n1"]}, [(12, "n2", 2)], LeaderAbsence(10, 12)),
     ],

@@ -14,7 +14,7 @@ from splitbrain.harness.analysis.findings import Failure, Finding, extract_failu
 from splitbrain.harness.analysis.legacy_results import (
     load_stored_findings,
     parse_legacy_failure_messages,
-    upgrade_signature,
+    migrate_legacy_failure_signature,
 )
 from splitbrain.harness.sim.invariants.guess_root_causes import STATE_PART_DESCRIPTIONS
 
@@ -161,26 +161,26 @@ def test_old_reason_and_old_signature_convert_to_the_same_signature(
     reason: str, old_signature: str, signature: str
 ) -> None:
     assert violation_signatures(parse_legacy_failure_messages([reason])) == (signature,)
-    assert upgrade_signature(old_signature) == signature
-    assert upgrade_signature(signature) == signature
-    assert signature_matches(upgrade_signature(old_signature), signature)
+    assert migrate_legacy_failure_signature(old_signature) == signature
+    assert migrate_legacy_failure_signature(signature) == signature
+    assert signature_matches(migrate_legacy_failure_signature(old_signature), signature)
 
 
 def test_upgraded_signature_keeps_the_name_of_its_store() -> None:
-    assert upgrade_signature("redis_sentinel: an acknowledged update was lost") == "redis_sentinel: lost-update"
-    assert upgrade_signature("my_store: an acknowledged update was lost") == "my_store: lost-update"
-    assert upgrade_signature("my_store: stale-read/follower") == "my_store: stale-read/follower"
-    assert upgrade_signature("redis: assertion/no such command") == "redis: assertion/no such command"
-    assert upgrade_signature("redis: liveness: commit: after all faults had healed, \u2026") == "redis: liveness/commit"
+    assert migrate_legacy_failure_signature("redis_sentinel: an acknowledged update was lost") == "redis_sentinel: lost-update"
+    assert migrate_legacy_failure_signature("my_store: an acknowledged update was lost") == "my_store: lost-update"
+    assert migrate_legacy_failure_signature("my_store: stale-read/follower") == "my_store: stale-read/follower"
+    assert migrate_legacy_failure_signature("redis: assertion/no such command") == "redis: assertion/no such command"
+    assert migrate_legacy_failure_signature("redis: liveness: commit: after all faults had healed, \u2026") == "redis: liveness/commit"
     assert (
-        upgrade_signature("redis: a node ended by itself: assertion failed: term \u2026") == "redis: assertion/term #"
+        migrate_legacy_failure_signature("redis: a node ended by itself: assertion failed: term \u2026") == "redis: assertion/term #"
     )
 
 
 @pytest.mark.parametrize("signature, old_signature", OLD_SIGNATURE_BY_CURRENT.items())
 def test_upgraded_signature_keeps_its_cause(signature: str, old_signature: str) -> None:
     """Otherwise the known failure would match every violation of its rule, and hide new bugs."""
-    assert upgrade_signature(old_signature) == signature
+    assert migrate_legacy_failure_signature(old_signature) == signature
     assert violation_signatures(parse_legacy_failure_messages([f"safety: {old_signature}"])) == (signature,)
 
 
@@ -209,7 +209,7 @@ def test_every_current_cause_has_a_legacy_phrase() -> None:
 
 
 def test_old_signature_without_a_cause_covers_its_whole_rule() -> None:
-    assert upgrade_signature("recovery: a node refuses what crashes have left on its disk\u2026") == "recovery"
+    assert migrate_legacy_failure_signature("recovery: a node refuses what crashes have left on its disk\u2026") == "recovery"
     assert violation_signatures(parse_legacy_failure_messages([f"safety: {POWER_CUT_MESSAGE}"])) == (
         "recovery/unsynced-writes",
     )
@@ -221,7 +221,7 @@ def test_old_signature_without_a_cause_covers_its_whole_rule() -> None:
         "exit: a node died without having been killed \u2026; its last lines: out of memory: 3",
         "bounded-messages: more than \u2026 events in one simulated second",
     ):
-        assert upgrade_signature(old_signature) == old_signature.partition(": ")[0]
+        assert migrate_legacy_failure_signature(old_signature) == old_signature.partition(": ")[0]
 
 
 @pytest.mark.parametrize(
@@ -232,7 +232,7 @@ def test_old_signature_without_a_cause_covers_its_whole_rule() -> None:
     ],
 )
 def test_old_signature_with_an_unknown_cause_is_left_unchanged(old_signature: str) -> None:
-    assert upgrade_signature(old_signature) == old_signature
+    assert migrate_legacy_failure_signature(old_signature) == old_signature
 
 
 @pytest.mark.parametrize(
@@ -249,7 +249,7 @@ def test_old_signature_with_an_unknown_cause_is_left_unchanged(old_signature: st
 )
 def test_assertion_signature_does_not_depend_on_the_values_in_its_message(message: str, old_signature: str) -> None:
     """The signature is the same in an old list of known failures, in an old run, and in a new run."""
-    known = upgrade_signature(f"a node ended by itself: assertion failed: {old_signature}")
+    known = migrate_legacy_failure_signature(f"a node ended by itself: assertion failed: {old_signature}")
     assert known == f"assertion/{old_signature}".replace("\u2026", "#")
     assert violation_signatures(
         parse_legacy_failure_messages([f"safety: n4 died (exit 70); its last lines: a / assertion failed: {message}"])

@@ -17,7 +17,7 @@ from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
-from splitbrain.workloads.scripted import planned_ops_from_events
+from splitbrain.workloads.scripted import extract_operations_to_replay
 
 
 def make_chaos_plan(seed: int, **fields: object) -> Plan:
@@ -51,7 +51,7 @@ def test_salt_changes_the_trace_but_not_the_operations() -> None:
     assert len({original.log.trace_hash, salted[0].log.trace_hash, salted[2].log.trace_hash}) == 3
     assert scenario.operations
     for simulation in salted:
-        invoked = [(op.worker, op.f, op.key, op.value) for op in planned_ops_from_events(simulation.history)]
+        invoked = [(op.worker, op.f, op.key, op.value) for op in extract_operations_to_replay(simulation.history)]
         assert invoked
         # With another salt, a client may wait longer for responses, and so may not get to its last operations.
         assert all((op.worker, op.f, op.key, op.value) in invoked for op in scenario.operations[: len(invoked) // 2])

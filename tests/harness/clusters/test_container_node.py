@@ -31,7 +31,7 @@ from splitbrain.harness.clusters.signal_container_process import ContainerProces
 from splitbrain.harness.containers.container_launch import LAUNCHER_MODULES, PYTHON_MOUNT_POINT
 from splitbrain.harness.containers.docker_engine import DockerNetwork
 from splitbrain.harness.containers.images import Image
-from splitbrain.harness.containers.portable_python import ensure_portable_python
+from splitbrain.harness.containers.portable_python import copy_host_python_for_containers
 from splitbrain.harness.nodes.cluster_node import NodeProgram
 from splitbrain.harness.util.errors import HostError
 
@@ -206,7 +206,7 @@ def test_host_folders_are_mounted_read_only(tmp_path: Path, monkeypatch: pytest.
     node.container.create_container()
     assert "DAC_OVERRIDE" in host_config["cap_add"] or os.getuid(), "root must be able to read the files of other users"
     assert host_config["binds"] == {
-        str(ensure_portable_python(LAUNCHER_MODULES)): {"bind": PYTHON_MOUNT_POINT, "mode": "ro,z"},
+        str(copy_host_python_for_containers(LAUNCHER_MODULES)): {"bind": PYTHON_MOUNT_POINT, "mode": "ro,z"},
         "/opt": {"bind": "/opt", "mode": "ro"},
         "/usr": {"bind": "/usr", "mode": "ro"},
         f"{tmp_path}/data": {"bind": f"{tmp_path}/data", "mode": "rw,z"},

@@ -14,7 +14,7 @@ from splitbrain.harness.__main__ import run_command_line
 from splitbrain.harness.adapters.catalog import REQUIRED_PACKAGES
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.commands import repeat
-from splitbrain.harness.commands.repeat import PUBLISHED_REPORTS_FOLDER, read_published_report
+from splitbrain.harness.commands.repeat import PUBLISHED_REPORTS_FOLDER, read_published_bug_report
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.reports.format_findings import RULE_PHRASES
 from splitbrain.harness.runner.run_result import RunResult, make_run_result
@@ -187,12 +187,12 @@ def test_invalid_or_unknown_report_is_a_usage_error(tmp_path: Path, splitbrain: 
 def test_report_without_a_testable_claim_is_rejected(claim: str, message: str, tmp_path: Path) -> None:
     (tmp_path / "report.toml").write_text(REPORT_TOML.partition("[[claim]]")[0] + claim)
     with pytest.raises(UsageError, match=message):
-        read_published_report(tmp_path / "report.toml")
+        read_published_bug_report(tmp_path / "report.toml")
 
 
 def test_shipped_reports_name_only_existing_rules() -> None:
     for path in PUBLISHED_REPORTS_FOLDER.glob("*.toml"):
-        for claim in read_published_report(path).claims:
+        for claim in read_published_bug_report(path).claims:
             assert set(claim.confirming_rules) <= set(RULE_PHRASES), claim
 
 

@@ -20,7 +20,7 @@ from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.compose_cluster import open_compose_cluster
 from splitbrain.harness.clusters.docker_cluster import open_docker_cluster
 from splitbrain.harness.clusters.real_cluster import RealCluster
-from splitbrain.harness.compose.create_mounts import take_ownership
+from splitbrain.harness.compose.create_mounts import chown_folders_to_current_user
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.containers.docker_engine import NAME_PREFIX
 from splitbrain.harness.containers.images import ensure_package_image
@@ -198,7 +198,7 @@ def test_user_takes_over_the_files_of_containers(engine: Any, python_image: str,
     (tmp_path / "data" / "private" / "file").touch()
     for path in (tmp_path / "data").rglob("*"):
         os.chown(path, 999, 999)
-    take_ownership(engine, python_image, secrets.token_hex(4), [tmp_path / "data"])
+    chown_folders_to_current_user(engine, python_image, secrets.token_hex(4), [tmp_path / "data"])
     assert [path.stat().st_uid for path in (tmp_path / "data").rglob("*")] == [os.getuid()] * 2
 
 

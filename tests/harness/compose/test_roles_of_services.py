@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from splitbrain.harness.adapters.compose_declaration import ComposeDeclaration
-from splitbrain.harness.adapters.loader import AdapterCapabilities, AdapterChoice, AdapterError, load_and_prepare
-from splitbrain.harness.adapters.prepare_compose_adapter import assign_services
+from splitbrain.harness.adapters.loader import AdapterCapabilities, AdapterChoice, AdapterError, load_adapter_and_call_prepare
+from splitbrain.harness.adapters.prepare_compose_adapter import assign_compose_services_to_roles
 from splitbrain.harness.adapters.roles import Role, RoleDefaults, RoleError
-from splitbrain.harness.compose.guess_roles import guess_dashboards, guess_one_shots, guess_roles
+from splitbrain.harness.compose.guess_roles import guess_dashboards, guess_run_once_services, guess_roles
 from splitbrain.harness.topology import Topology
 from tests.harness.compose.deployments import depends_on, make_project
 from tests.support.harness.cli import RunCli
@@ -33,7 +33,7 @@ SHOP = make_project(
 
 
 def test_guesses_for_a_web_shop() -> None:
-    assert (guess_dashboards(SHOP), guess_one_shots(SHOP)) == (["ui"], ["seed-data"])
+    assert (guess_dashboards(SHOP), guess_run_once_services(SHOP)) == (["ui"], ["seed-data"])
     roles = guess_roles(SHOP, ["schema", "seed-data", "ui"], {})
     assert {role.name: role.ports for role in roles} == {
         "web": (3000, 3000),
@@ -52,7 +52,7 @@ def test_guessed_role_names_are_free() -> None:
 
 
 def assign(roles: dict[str, Role], **counts: int) -> tuple[Topology, dict[str, tuple[str, int, bool]]]:
-    layouts, instances = assign_services(SHOP, ComposeDeclaration((), ("seed-data",), (), (), roles), counts, DEFAULTS)
+    layouts, instances = assign_compose_services_to_roles(SHOP, ComposeDeclaration((), ("seed-data",), (), (), roles), counts, DEFAULTS)
     return Topology(layouts), {one.name: (one.service, one.replica, one.is_node) for one in instances}
 
 
@@ -94,7 +94,7 @@ def load_class(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
     def load(*lines: str, cluster: str = "local") -> AdapterCapabilities:
         header = "from splitbrain.systems import Compose, Role, System\nclass Shop(System):\n"
         (tmp_path / "shop.py").write_text(header + "".join(f"    {line}\n" for line in lines))
-        return load_and_prepare(AdapterChoice(str(tmp_path / "shop.py"), settings={"cluster": cluster})).capabilities
+        return load_adapter_and_call_prepare(AdapterChoice(str(tmp_path / "shop.py"), settings={"cluster": cluster})).capabilities
 
     return load
 
@@ -139,7 +139,7 @@ def test_new_writes_an_adapter_that_loads(splitbrain: RunCli, tmp_path: Path, mo
     (folder / "compose.yaml").write_text("services: {app: {build: ., expose: [80]}, proxy: {build: ., pid: host}}")
     (folder / "compose.override.yaml").write_text("services: {init-app: {build: .}}")
     assert splitbrain("new", "system", "--compose", str(folder / "compose.yaml"), cwd=tmp_path).returncode == 0
-    declaration = load_and_prepare(
+    declaration = load_adapter_and_call_prepare(
         AdapterChoice(str(tmp_path / "my_system.py"), settings={"cluster": "local"})
     ).capabilities.compose
     files = (str(folder / "compose.yaml"), str(folder / "compose.override.yaml"))

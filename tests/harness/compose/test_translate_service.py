@@ -14,7 +14,7 @@ from splitbrain.harness.compose.deployment import Deployment
 from splitbrain.harness.compose.health_check import HealthCheck, find_health_check
 from splitbrain.harness.compose.host_names import format_hosts_file
 from splitbrain.harness.compose.service_images import ImageDefaults, ImageHealthCheck
-from splitbrain.harness.compose.translate_service import ServiceTranslator, combine_command
+from splitbrain.harness.compose.translate_service import ServiceTranslator, combine_entrypoint_and_command
 from splitbrain.harness.util.units import SECOND
 from tests.harness.compose.deployments import make_deployment, make_project
 
@@ -40,7 +40,7 @@ def make_translator(deployment: Deployment) -> ServiceTranslator:
     ],
 )
 def test_command_combines_service_and_image(service: dict[str, Any], command: tuple[str, ...]) -> None:
-    assert combine_command(make_project({"db": service}).services["db"], IMAGE) == command
+    assert combine_entrypoint_and_command(make_project({"db": service}).services["db"], IMAGE) == command
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ from splitbrain.harness.adapters.catalog import prepare_adapter
 from splitbrain.harness.analysis.consistency import check_with_step_budget, check_workload_history
 from splitbrain.harness.analysis.failure_signature import violation_signatures
 from splitbrain.harness.config.adapt_plan_to_store import fit_plan_to_adapter
-from splitbrain.harness.config.plan import Plan, with_workloads
+from splitbrain.harness.config.plan import Plan, copy_plan_with_workloads
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.rerun_command import format_run_command
 from splitbrain.harness.driver.streaming_check import StreamingChecks
@@ -128,7 +128,7 @@ def test_mistakes_in_the_choice_of_a_workload_are_explained(tmp_path: Path) -> N
     with pytest.raises(UsageError, match=r"unknown workload 'walet'.*wallet"):
         validate_plan(Plan(system=system, workloads=("walet",)))
     with pytest.raises(UsageError, match="calls the methods of an adapter"):
-        validate_plan(with_workloads(Plan(), [system]))
+        validate_plan(copy_plan_with_workloads(Plan(), [system]))
     with pytest.raises(UsageError, match=r"there is no file .*other\.py"):
         fit_default_plan(write_adapter(tmp_path, entry='"other.py"'))
     with pytest.raises(UsageError, match="needs methods that the adapter lacks: deposit"):
@@ -137,7 +137,7 @@ def test_mistakes_in_the_choice_of_a_workload_are_explained(tmp_path: Path) -> N
 
 @pytest.mark.parametrize("consistency", ["linearizable", "stale reads", "read-committed"])
 def test_only_reads_that_the_run_marks_as_final_reach_the_final_invariant(consistency: str, tmp_path: Path) -> None:
-    with_workloads(Plan(), [write_adapter(tmp_path)])
+    copy_plan_with_workloads(Plan(), [write_adapter(tmp_path)])
     verdicts = [
         check_workload_history("wallet", make_read_events(101, final=is_final), consistency, check_with_step_budget)
         for is_final in (False, True)
@@ -146,7 +146,7 @@ def test_only_reads_that_the_run_marks_as_final_reach_the_final_invariant(consis
 
 
 def test_the_live_check_notices_a_broken_invariant_once_its_line_is_complete(tmp_path: Path) -> None:
-    with_workloads(Plan(), [write_adapter(tmp_path)])
+    copy_plan_with_workloads(Plan(), [write_adapter(tmp_path)])
     history = tmp_path / "history.jsonl"
     checks = StreamingChecks(history, ["wallet"])
     assert not checks.has_found_violation()

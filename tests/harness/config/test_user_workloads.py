@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.config import user_workloads
-from splitbrain.harness.config.plan import Plan, with_workloads
+from splitbrain.harness.config.plan import Plan, copy_plan_with_workloads
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.rerun_command import format_run_command
 from splitbrain.harness.config.user_workloads import register_workload_file
@@ -31,7 +31,7 @@ def make_ticket_workload_source(name: str, ticket_step: int = 1) -> str:
 
 def capture_load_error(file: Path) -> str:
     with pytest.raises(UsageError) as raised:
-        with_workloads(Plan(), [str(file)])
+        copy_plan_with_workloads(Plan(), [str(file)])
     return str(raised.value)
 
 
@@ -50,7 +50,7 @@ def test_user_workload_runs_and_is_checked_by_its_model(ticket_step: int, outcom
     file = tmp_path / f"{name}.py"
     file.write_text(make_ticket_workload_source(name, ticket_step))
     plan = Plan(cluster="sim", faults=("kill",), rate=50.0, seconds=10.0, seed=1, out=str(tmp_path))
-    plan = validate_plan(with_workloads(plan, ["append", str(file)]))
+    plan = validate_plan(copy_plan_with_workloads(plan, ["append", str(file)]))
     assert plan.workloads == ("append", name)
     assert f"--workload append,{file} " in format_run_command(plan)
     result = run_plan(plan, SilentProgress())
@@ -65,7 +65,7 @@ def test_operations_with_a_wrong_workload_name_belong_to_the_workload_that_gener
     file = tmp_path / "vouchers.py"
     file.write_text(make_ticket_workload_source("vouchers").replace('Op("vouchers"', 'Op("tickets"'))
     plan = Plan(cluster="sim", faults=(), rate=50.0, seconds=10.0, seed=1, out=str(tmp_path))
-    result = run_plan(validate_plan(with_workloads(plan, [str(file)])), SilentProgress())
+    result = run_plan(validate_plan(copy_plan_with_workloads(plan, [str(file)])), SilentProgress())
     assert result.outcome == Outcome.PASS, result.reasons
 
 
@@ -100,5 +100,5 @@ def test_user_workload_keeps_a_name_that_a_later_release_gave_to_a_built_in_one(
     file = tmp_path / "mine.py"
     file.write_text(make_ticket_workload_source("watch"))
     plan = Plan(cluster="sim", faults=(), rate=50.0, seconds=10.0, seed=1, out=str(tmp_path))
-    result = run_plan(validate_plan(with_workloads(plan, [str(file)])), SilentProgress(), report=False)
+    result = run_plan(validate_plan(copy_plan_with_workloads(plan, [str(file)])), SilentProgress(), report=False)
     assert result.outcome == Outcome.PASS, result.reasons

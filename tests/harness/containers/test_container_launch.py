@@ -13,7 +13,7 @@ from splitbrain.harness.containers.container_launch import (
     PYTHON_MOUNT_POINT,
     build_container_launch,
 )
-from splitbrain.harness.containers.portable_python import ensure_portable_python
+from splitbrain.harness.containers.portable_python import copy_host_python_for_containers
 from splitbrain.harness.process.container_launcher import find_account, read_account_file
 
 pytestmark = pytest.mark.usefixtures("cache")
@@ -27,7 +27,7 @@ def run_launcher_on_host(*command: str, run_as: str = "") -> subprocess.Complete
 
 
 def test_portable_python_loads_no_library_from_outside_its_folder() -> None:
-    folder = ensure_portable_python(LAUNCHER_MODULES)
+    folder = copy_host_python_for_containers(LAUNCHER_MODULES)
     maps = run_launcher_on_host("sh", "-c", "cat /proc/$PPID/maps").stdout
     code_files = {Path(line[line.index("/") :]) for line in maps.splitlines() if " r-xp " in line and "/" in line}
     assert len(code_files) > 2
@@ -52,7 +52,7 @@ def test_cache_folder_that_cannot_be_written_is_named(tmp_path: Path, monkeypatc
     (tmp_path / "splitbrain").touch()
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     with pytest.raises(ClusterError, match=f"Python could not be copied to {tmp_path}/splitbrain/"):
-        ensure_portable_python(LAUNCHER_MODULES)
+        copy_host_python_for_containers(LAUNCHER_MODULES)
 
 
 @pytest.mark.parametrize(

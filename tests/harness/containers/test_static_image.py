@@ -29,7 +29,7 @@ from splitbrain.harness.disk import syscall_interceptor_client
 from splitbrain.harness.disk.disk_fault_interface import SyncFault, TrapMode, TrapSpec
 from splitbrain.harness.disk.syscall_interceptor_client import DiskDaemonClient
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.clock_skew import apply_to_node_clocks
+from splitbrain.harness.faults.clock_skew import call_on_each_process_clock
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.process.faketime import CLOCK_REALTIME
 from splitbrain.harness.runner.run import run_plan
@@ -250,7 +250,7 @@ def test_run_as_pause_clock_skew_sigterm_and_kill_work(image, tmp_path):
         address = node.runtime.address
         assert send_request(address, "id", TIMEOUT_SECONDS) == f"{UID}:{GID}"
 
-        apply_to_node_clocks(node, lambda clocks: clocks.skew_clock(CLOCK_REALTIME, 0, 2 * DAY_SECONDS * SECOND))
+        call_on_each_process_clock(node, lambda clocks: clocks.skew_clock(CLOCK_REALTIME, 0, 2 * DAY_SECONDS * SECOND))
         assert int(send_request(address, "time", TIMEOUT_SECONDS)) > time.time() + DAY_SECONDS
 
         node.pause()

@@ -17,10 +17,10 @@ from splitbrain.harness.disk.data_folder_copy import DataFolderCopy, list_regula
 from splitbrain.harness.disk.file_damage import (
     DamageKind,
     file_size_without_trailing_zeros,
-    find_data_byte,
+    find_nonzero_byte_at_fraction,
     iter_changed_block_offsets,
     plan_bit_flip,
-    plan_old_block,
+    plan_reverting_block_to_old_data,
     plan_truncation,
 )
 from splitbrain.harness.disk.sparse_files import BLOCK_BYTES
@@ -61,7 +61,7 @@ def test_only_trailing_zeros_and_holes_count_as_padding(tmp_path, pieces):
 
 def test_every_place_is_a_byte_with_data(tmp_path):
     write_sparse_file(tmp_path / "db", {5: b"a\0b", 40 * BLOCK_BYTES: bytes(BLOCK_BYTES) + b"cd"})
-    offsets = [find_data_byte(tmp_path / "db", place) for place in (0, 0.25, 0.5, 0.75, 1)]
+    offsets = [find_nonzero_byte_at_fraction(tmp_path / "db", place) for place in (0, 0.25, 0.5, 0.75, 1)]
     assert offsets == [5, 7, 41 * BLOCK_BYTES, 41 * BLOCK_BYTES + 1, 41 * BLOCK_BYTES + 1]
 
 
@@ -100,7 +100,7 @@ def test_old_block_has_content_that_the_file_really_had(tmp_path):
     path.write_bytes(CONTENT)
     # The first block has not changed, and the file did not have its third and fourth block yet.
     assert list(iter_changed_block_offsets(path, earlier)) == [BLOCK_BYTES]
-    old_block = plan_old_block(path, earlier, BLOCK_BYTES)
+    old_block = plan_reverting_block_to_old_data(path, earlier, BLOCK_BYTES)
     old_block.apply()
     assert path.read_bytes() == earlier.read_bytes().ljust(2 * BLOCK_BYTES, b"\0") + CONTENT[2 * BLOCK_BYTES :]
     assert old_block.undo()

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from splitbrain.checker import check
-from splitbrain.harness.adapters.responding_node import RESPONDERS_FILE, UNKNOWN_NODE, add_responder
+from splitbrain.harness.adapters.responding_node import RESPONDERS_FILE, UNKNOWN_NODE, record_responding_node
 from splitbrain.harness.analysis.consistency import LINEARIZABLE, check_workload_history
 from splitbrain.harness.analysis.pass_criteria import evaluate_pass_criteria
 from splitbrain.harness.analysis.run_log import RunLog
@@ -40,7 +40,7 @@ from splitbrain.harness.sim.invariants.step_checks import InvariantChecker
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from splitbrain.raftnode.build import CURRENT
-from splitbrain.workloads.scripted import PlannedOp, planned_ops_from_events
+from splitbrain.workloads.scripted import PlannedOp, extract_operations_to_replay
 from tests.support.harness.fake_cluster import FakeCluster, correct_response
 
 PLAN = Plan(nodes=5, seconds=12.0, rate=60.0, concurrency=7)
@@ -149,10 +149,10 @@ def test_removing_recorded_operations_leaves_the_others_unchanged() -> None:
     """The shrinker relies on this: deleting an operation from the list must not change the others."""
     original, fewer = MemoryRecording(), MemoryRecording()
     run_loop_on(PLAN, FakeCluster(), original)
-    operations = planned_ops_from_events(original.events)
+    operations = extract_operations_to_replay(original.events)
     remaining = operations[::3]
     run_loop_on(PLAN, FakeCluster(), fewer, remaining)
-    assert planned_ops_from_events(fewer.events) == remaining
+    assert extract_operations_to_replay(fewer.events) == remaining
 
 
 def test_triggered_faults_start_without_waiting_for_the_baseline() -> None:
@@ -412,7 +412,7 @@ def test_backoff_between_attempts_is_recorded_in_the_history() -> None:
 
 def test_corrected_responders_are_stored_outside_the_history() -> None:
     cluster, corrected, plain = FakeCluster(), MemoryRecording(), MemoryRecording()
-    cluster.respond = lambda request, state: add_responder(correct_response(request, state), None)
+    cluster.respond = lambda request, state: record_responding_node(correct_response(request, state), None)
     run_loop_on(PLAN, cluster, corrected)
     run_loop_on(PLAN, FakeCluster(), plain)
     assert msgspec.json.encode(corrected.events) == msgspec.json.encode(plain.events)

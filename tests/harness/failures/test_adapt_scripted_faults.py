@@ -33,7 +33,7 @@ from splitbrain.harness.failures.replay_scenario_loader import load_replay_sourc
 from splitbrain.harness.failures.schedule_file import load_fault_schedule_into_plan
 from splitbrain.harness.failures.suspect_faults import LOAD_BEFORE_FAULTS_NS, build_short_scenario
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.describe_crash import crashes_from_parameters
+from splitbrain.harness.faults.describe_crash import parse_crashes_from_fault_parameters
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.runner.run_result import make_run_result
@@ -197,7 +197,7 @@ def test_fault_at_the_start_of_the_counterexample_is_tried_second(shrink_with_fa
 def test_later_crash_of_a_series_is_tried_alone(shrink_with_fake_store):
     result, _ = shrink_with_fake_store(lambda scenario: "unlink meta" in str(scenario.faults))
     (fault,) = result.faults
-    assert crashes_from_parameters(fault.parameters) == crashes_from_parameters(LATER_CRASH)
+    assert parse_crashes_from_fault_parameters(fault.parameters) == parse_crashes_from_fault_parameters(LATER_CRASH)
 
 
 def test_later_crash_of_a_series_stays_if_the_failure_needs_it(shrink_with_fake_store):

@@ -22,7 +22,7 @@ from splitbrain.harness.failures.export_scenario import (
 from splitbrain.harness.failures.failure_summary import simulate_with_events
 from splitbrain.harness.failures.scenario_metrics import FailureRate
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
-from splitbrain.harness.failures.sim_to_real import translate_faults
+from splitbrain.harness.failures.sim_to_real import convert_sim_faults_to_real_faults
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.sim.env.environment_parameters import Conditions, NetworkConditions
@@ -172,7 +172,7 @@ def test_black_box_run_misses_a_violation_that_only_the_simulator_can_see() -> N
 def test_fault_that_waits_for_a_fault_outside_the_schedule_is_kept() -> None:
     """Shrinking may have removed the awaited fault, because the failure did not need it."""
     waiting_fault = msgspec.structs.replace(make_kill(0, "n1"), until=Trigger(on="gone:installed"))
-    assert translate_faults((waiting_fault,), 3).faults == (waiting_fault,)
+    assert convert_sim_faults_to_real_faults((waiting_fault,), 3).faults == (waiting_fault,)
 
 
 @pytest.mark.parametrize(

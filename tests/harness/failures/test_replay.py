@@ -11,7 +11,7 @@ import pytest
 
 from splitbrain.harness.__main__ import run_command_line
 from splitbrain.harness.adapters.builtin.resolve_node_builds import (
-    add_limits_to_command_line,
+    add_raft_settings_to_command_line,
     hash_simulator_sources,
     resolve_build,
 )
@@ -25,7 +25,7 @@ from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario, 
 from splitbrain.harness.failures.replay import _compute_replay_statistics, replay_in_simulator
 from splitbrain.harness.failures.replay_scenario_loader import load_replay_source
 from splitbrain.harness.failures.run_timeline import format_run_timeline
-from splitbrain.harness.failures.sim_to_real import is_failure_reproduced, translate_faults
+from splitbrain.harness.failures.sim_to_real import is_failure_reproduced, convert_sim_faults_to_real_faults
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult
@@ -239,7 +239,7 @@ def test_simulated_faults_are_translated_to_their_real_counterparts() -> None:
         make_fault("k", "power", "one", at=Trigger(on="leader-elected")),
         make_fault("l", "lie", "n1"),
     )
-    local = translate_faults(schedule, 3)
+    local = convert_sim_faults_to_real_faults(schedule, 3)
     assert [(fault.id, fault.family, fault.kind) for fault in local.faults] == [
         ("a", "partition", "isolate"),
         ("b", "power", "power"),
@@ -256,7 +256,7 @@ def test_simulated_faults_are_translated_to_their_real_counterparts() -> None:
     assert all("effects" not in fault.parameters for fault in local.faults)
     assert local.left_out == ("l: lie: sim only",)
     assert len(local.changed) == 4
-    single_node = translate_faults(schedule, 1)
+    single_node = convert_sim_faults_to_real_faults(schedule, 1)
     assert [fault.id for fault in single_node.faults] == ["b", "d", "e", "g", "h", "k"]
 
 
@@ -267,7 +267,7 @@ def test_faults_that_depend_on_an_omitted_fault_are_omitted_too() -> None:
         make_fault("c", "pause", "$b"),
         make_fault("d", "kill", "n2", at=Trigger(on="installed")),
     )
-    translated = translate_faults(schedule, 3)
+    translated = convert_sim_faults_to_real_faults(schedule, 3)
     assert [fault.id for fault in translated.faults] == ["d"]
     assert translated.left_out == (
         "a: lie: sim only",
@@ -278,15 +278,15 @@ def test_faults_that_depend_on_an_omitted_fault_are_omitted_too() -> None:
 
 def test_limits_are_passed_to_the_node_without_overriding_those_of_a_bug() -> None:
     limits = Limits(election_min=150_000_000, pre_vote=False, check_quorum=1)
-    build = add_limits_to_command_line(resolve_build("current", "local"), limits)
+    build = add_raft_settings_to_command_line(resolve_build("current", "local"), limits)
     assert build.argv[-2:] == build.node_options[-2:]
     assert parse_limits(build.argv[-1], Limits()) == limits
-    bug = add_limits_to_command_line(resolve_build("bug:read-without-quorum", "local"), limits)
+    bug = add_raft_settings_to_command_line(resolve_build("bug:read-without-quorum", "local"), limits)
     bug_limits = BUGS["read-without-quorum"].build.limits
     assert parse_limits(bug.argv[-1], bug_limits) == msgspec.structs.replace(
         limits, check_quorum=bug_limits.check_quorum
     )
-    assert add_limits_to_command_line(build, Limits()) == build
+    assert add_raft_settings_to_command_line(build, Limits()) == build
 
 
 def test_revision_without_support_for_limits_raises_an_error(tmp_path: Path) -> None:
@@ -297,8 +297,8 @@ def test_revision_without_support_for_limits_raises_an_error(tmp_path: Path) -> 
         resolve_build("current", "local"), name="git:old", env={"PYTHONPATH": str(tmp_path)}, source=tmp_path
     )
     with pytest.raises(ClusterError, match=r"does not take the limits of this scenario \(window\)"):
-        add_limits_to_command_line(old, Limits(window=1))
-    assert add_limits_to_command_line(old, Limits()) == old
+        add_raft_settings_to_command_line(old, Limits(window=1))
+    assert add_raft_settings_to_command_line(old, Limits()) == old
 
 
 @pytest.mark.parametrize(

@@ -28,7 +28,7 @@ from splitbrain.harness.driver.scenario import Scenario, encode_scenario
 from splitbrain.harness.failures import replay, shrink_real
 from splitbrain.harness.failures.bug_report import write_bug_report
 from splitbrain.harness.failures.replay_scenario_loader import ReplaySource, load_replay_source
-from splitbrain.harness.failures.shrink_real import obtain_failed_run, shrink_real_run
+from splitbrain.harness.failures.shrink_real import find_or_reproduce_failed_run, shrink_real_run
 from splitbrain.harness.failures.shrink_sim import ShrinkEnd, ShrinkResult
 from splitbrain.harness.failures.suspect_faults import (
     LOAD_BEFORE_FAULTS_NS,
@@ -199,7 +199,7 @@ def test_infrastructure_errors_in_all_runs_raise_an_error_instead_of_counting_as
 )
 def test_passing_run_and_external_cluster_cannot_be_shrunk(scenario: Scenario, message: str, tmp_path: Path) -> None:
     with pytest.raises(UsageError, match=message):
-        obtain_failed_run(ReplaySource(tmp_path / "scenario.json", scenario), tmp_path, SilentProgress())
+        find_or_reproduce_failed_run(ReplaySource(tmp_path / "scenario.json", scenario), tmp_path, SilentProgress())
 
 
 def test_ctrl_c_ends_the_attempts_to_reproduce_the_failure(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -214,7 +214,7 @@ def test_ctrl_c_ends_the_attempts_to_reproduce_the_failure(tmp_path: Path, monke
 
     monkeypatch.setattr(shrink_real, "replay_on_real_cluster", interrupted_replay)
     with pytest.raises(KeyboardInterrupt):
-        obtain_failed_run(ReplaySource(tmp_path / "small.json", SCENARIO), tmp_path, SilentProgress())
+        find_or_reproduce_failed_run(ReplaySource(tmp_path / "small.json", SCENARIO), tmp_path, SilentProgress())
     assert len(calls) == 1
 
 

@@ -12,13 +12,13 @@ from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, encode_scenario, generate_scenario
-from splitbrain.harness.failures.shrink_sim import prepare_shrink_candidate, shrink_simulated_run
+from splitbrain.harness.failures.shrink_sim import repair_or_reject_shrunk_scenario, shrink_simulated_run
 from splitbrain.harness.failures.validate_scenario import (
     explain_unsurvivable_faults,
     find_scenario_problems,
     validate_scenario,
 )
-from splitbrain.harness.faults.triggers import remove_dangling_references
+from splitbrain.harness.faults.triggers import drop_references_to_removed_faults
 from splitbrain.harness.sim.env.environment_parameters import Conditions
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
@@ -163,7 +163,7 @@ def with_bit_rot(*targets: str, nodes: int = 3) -> Scenario:
 def test_bit_rot_is_survivable_only_on_one_node_of_at_least_three() -> None:
     for survivable in (with_bit_rot("one"), with_bit_rot("n2"), with_bit_rot("actor", nodes=5)):
         assert explain_unsurvivable_faults(survivable) is None
-        assert prepare_shrink_candidate(survivable) is not None
+        assert repair_or_reject_shrunk_scenario(survivable) is not None
     for unsurvivable in (
         with_bit_rot("one", nodes=2),
         with_bit_rot("one", nodes=1),
@@ -171,7 +171,7 @@ def test_bit_rot_is_survivable_only_on_one_node_of_at_least_three() -> None:
         with_bit_rot("majority", nodes=5),
     ):
         assert "rot on" in explain_unsurvivable_faults(unsurvivable)
-        assert prepare_shrink_candidate(unsurvivable) is None, "the shrinker must reject such a candidate"
+        assert repair_or_reject_shrunk_scenario(unsurvivable) is None, "the shrinker must reject such a candidate"
         with pytest.raises(UsageError, match="Raft does not guarantee anything here"):
             shrink_simulated_run(unsurvivable, 1.0, SilentProgress())
 
@@ -182,7 +182,7 @@ def test_references_to_a_missing_fault_are_removed() -> None:
     starts_with_missing = msgspec.structs.replace(KILL, id="b", at=Trigger(on="x:installed"))
     targets_removed = msgspec.structs.replace(KILL, id="c", targets=("$b",))
     independent = msgspec.structs.replace(KILL, id="d", until=Trigger(on="installed"))
-    remaining = remove_dangling_references(
+    remaining = drop_references_to_removed_faults(
         [KILL, ends_with_missing, starts_with_missing, targets_removed, independent], faults_end_ns
     )
     assert [fault.id for fault in remaining] == ["k", "a", "d"]

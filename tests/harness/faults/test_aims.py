@@ -13,7 +13,7 @@ from splitbrain.harness.analysis.role_coverage import count_faults_by_role, desc
 from splitbrain.harness.analysis.run_log import create_run_log, has_live_leader
 from splitbrain.harness.analysis.stale_read_roles import LEADER, NodeRoles
 from splitbrain.harness.cluster import FaultProgress
-from splitbrain.harness.config.named_fault import build_named_fault
+from splitbrain.harness.config.named_fault import build_fault_from_name
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.disk.crash_coverage import (
@@ -26,7 +26,7 @@ from splitbrain.harness.disk.crash_coverage import (
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures.validate_scenario import find_scenario_problems
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.aims import expand_fault_name
+from splitbrain.harness.faults.aims import expand_fault_name_per_target
 from splitbrain.harness.faults.catalog import OUTAGE_TYPES, describe_fault, list_links_affected_by_fault
 from splitbrain.harness.faults.schedule import generate_schedule
 from splitbrain.harness.faults.triggers import FaultScheduler
@@ -43,7 +43,7 @@ def schedule(topology, *names, seed=1, seconds=120):
 
 
 def build(name, topology, number=1):
-    return build_named_fault(name, topology, number, number * SECOND, (number + 5) * SECOND)
+    return build_fault_from_name(name, topology, number, number * SECOND, (number + 5) * SECOND)
 
 
 def cut_pairs(fault, topology):
@@ -145,7 +145,7 @@ def test_a_second_outage_of_a_limited_role_waits_for_the_first():
 )
 def test_impossible_aims_are_explained(name, topology, message):
     with pytest.raises(UsageError, match=message):
-        expand_fault_name(name, topology)
+        expand_fault_name_per_target(name, topology)
 
 
 def test_nodes_of_a_store_without_roles_can_be_aimed_at():
@@ -249,7 +249,7 @@ def test_a_misspelled_kind_is_refused_before_a_shipped_adapter_is_loaded(faults)
 @pytest.mark.parametrize("name", ["restart:n2:succession", "members:n2:shrink", "transfer:n2"])
 def test_a_fault_that_follows_the_leader_cannot_be_aimed_at_one_node(name):
     with pytest.raises(UsageError, match="need not be the leader"):
-        expand_fault_name(name, Plan().topology)
+        expand_fault_name_per_target(name, Plan().topology)
 
 
 def test_restarts_of_each_new_leader_spare_other_nodes_and_limited_roles():

@@ -24,7 +24,7 @@ from splitbrain.harness.faults.limit_data_loss import select_node_to_lose_data
 from splitbrain.harness.faults.track_inject_and_heal import FaultLifecycle
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run import run_plan
-from splitbrain.harness.search.search_history_file import load_search_history
+from splitbrain.harness.search.search_history_file import load_tried_fault_counts
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
@@ -234,7 +234,7 @@ def test_builtin_store_survives_all_damage_and_only_one_node_loses_data(tmp_path
     first_damage = next(index for index, step in enumerate(steps) if step["family"] == "rot")
     victims = {step["resolved"]["nodes"][0] for step in steps[first_damage:] if step["family"] != "power"}
     assert len(victims) == 1
-    assert load_search_history(plan).crash_points.damaged_files["truncate"]
+    assert load_tried_fault_counts(plan).crash_points.damaged_files["truncate"]
 
 
 @pytest.mark.slow

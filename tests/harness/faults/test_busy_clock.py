@@ -42,9 +42,9 @@ class StarvedNode:
 
 def test_the_node_gets_time_to_finish_reading_its_clock(monkeypatch: pytest.MonkeyPatch) -> None:
     node = StarvedNode(monkeypatch, wait_seconds=1.0)
-    assert clock_skew.apply_to_node_clocks(node, lambda _clocks: "changed") == {7: "changed"}
+    assert clock_skew.call_on_each_process_clock(node, lambda _clocks: "changed") == {7: "changed"}
 
 
 def test_the_attempts_end(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(ClockBusyError):
-        clock_skew.apply_to_node_clocks(StarvedNode(monkeypatch, wait_seconds=60.0), lambda _clocks: None)
+        clock_skew.call_on_each_process_clock(StarvedNode(monkeypatch, wait_seconds=60.0), lambda _clocks: None)

@@ -14,7 +14,7 @@ from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES
 from splitbrain.harness.faults.compound.catalog import (
     COMPOUND_FAULTS,
-    expand_to_possible_compound_faults,
+    expand_compound_fault_name,
     list_supported_compound_faults,
 )
 from splitbrain.harness.faults.compound.scenario_scripting_api import Script, parse_script_step
@@ -148,8 +148,8 @@ def test_compound_fault_is_excluded_with_the_fault_types_that_it_uses():
 
 def test_plain_name_expands_to_compound_faults_that_suit_the_store():
     names = ("pause", "compound")
-    assert expand_to_possible_compound_faults(names, (), node_count=3, has_leader=True) == names
-    assert expand_to_possible_compound_faults(names, {"kill"}, node_count=3, has_leader=False) == (
+    assert expand_compound_fault_name(names, (), node_count=3, has_leader=True) == names
+    assert expand_compound_fault_name(names, {"kill"}, node_count=3, has_leader=False) == (
         "pause",
         "compound:swizzle",
     )

@@ -21,10 +21,10 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.crash_coverage import CrashAttempt, NodePhase, PointSummary
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.fault_coverage_text import describe_coverage_map, format_fault_coverage_lines
+from splitbrain.harness.reports.fault_coverage_text import summarize_faults_tried_so_far, format_fault_coverage_lines
 from splitbrain.harness.reports.run_report import write_report
 from splitbrain.harness.runner.run_result import make_run_result
-from splitbrain.harness.search.extract_tried_faults import build_search_run_record
+from splitbrain.harness.search.extract_tried_faults import summarize_faults_tried_in_run
 from splitbrain.harness.search.fault_coverage import FaultKindSummary, SearchCoverage
 from splitbrain.harness.search.search_history import FailedCrashPoint
 from splitbrain.harness.util.progress import SilentProgress
@@ -81,7 +81,7 @@ def test_violation_is_blamed_on_the_crash_point_of_the_role_that_crashed():
         CrashAttempt(NodePhase.SERVING, "kill before", "sync log", (), role=role) for role in ("db", "cache")
     ]
     findings = [Finding(Outcome.VIOLATION, Check.EXIT, node="db", at_ns=3 * SECOND)]
-    record = build_search_run_record(log, RunAnalysis(Outcome.VIOLATION, findings, {}, [], None), "")
+    record = summarize_faults_tried_in_run(log, RunAnalysis(Outcome.VIOLATION, findings, {}, [], None), "")
     assert [record.failed_point] == COVERAGE.failed_points
     assert [attempt.role for attempt in record.crash_visits if attempt.failed] == ["db"]
 
@@ -89,7 +89,7 @@ def test_violation_is_blamed_on_the_crash_point_of_the_role_that_crashed():
 def test_same_call_in_two_roles_is_two_crash_points():
     assert set(format_fault_coverage_lines(COVERAGE, POINTS)) >= EXPECTED_LINES
     result = replace(make_run_result(PLAN, Outcome.PASS, []), coverage=COVERAGE, crash_points=POINTS)
-    assert set(describe_coverage_map(combine_run_coverage([result, result]))) >= EXPECTED_LINES
+    assert set(summarize_faults_tried_so_far(combine_run_coverage([result, result]))) >= EXPECTED_LINES
 
 
 def make_result_that_hit(plan, fault_type, hit_role, outcome=Outcome.PASS):

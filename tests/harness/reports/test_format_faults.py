@@ -6,7 +6,7 @@ from itertools import permutations
 
 import pytest
 
-from splitbrain.harness.reports.format_faults import format_evidence_lines, format_fault_targets
+from splitbrain.harness.reports.format_faults import format_observed_fault_effects, format_fault_targets
 from splitbrain.harness.reports.history_and_fault_records import RecordedFault
 
 
@@ -26,7 +26,7 @@ def test_partition_is_described_by_its_sides_or_its_links(links: list[tuple[str,
 
 
 def test_evidence_has_one_line_per_item() -> None:
-    assert format_evidence_lines({"packets_dropped": {"n1->n2": 12}, "probe": "blocked", "seen": [1, 2]}) == [
+    assert format_observed_fault_effects({"packets_dropped": {"n1->n2": 12}, "probe": "blocked", "seen": [1, 2]}) == [
         "packets dropped: n1->n2 12",
         "probe: blocked",
         "seen: 1, 2",
@@ -35,4 +35,4 @@ def test_evidence_has_one_line_per_item() -> None:
 
 def test_many_counters_are_summed_and_only_the_largest_are_listed() -> None:
     evidence = {"frames_dropped": {"a>b": 0, "b>a": 1, "c>a": 5, "a>c": 0}}
-    assert format_evidence_lines(evidence) == ["frames dropped: 6 over 4, most of them c>a 5, b>a 1"]
+    assert format_observed_fault_effects(evidence) == ["frames dropped: 6 over 4, most of them c>a 5, b>a 1"]

@@ -123,4 +123,4 @@ def test_second_run_continues_search_memory_unless_memory_is_disabled(tmp_path):
     for result in (first, second):
         assert Path(result.run, "report.html").exists() == (result.outcome != Outcome.PASS)
     assert run_plan(plan, SilentProgress(), report="unless-pass", use_search_memory=False).coverage is None
-    assert search_history_file.load_search_history(plan).totals.runs == 2
+    assert search_history_file.load_tried_fault_counts(plan).totals.runs == 2

@@ -8,7 +8,7 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.crash_coverage import CrashAttempt, CrashCoverage, NodePhase
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.search.extract_tried_faults import build_search_run_record
+from splitbrain.harness.search.extract_tried_faults import summarize_faults_tried_in_run
 from splitbrain.harness.search.search_history import SearchHistory
 from splitbrain.harness.util.units import SECOND
 
@@ -33,7 +33,7 @@ def record_sample_run(outcome, findings=(), *, completed=True, fault_ns=SECOND /
             ),
             FaultProgress(fault.id, FaultPhase.HEAL_CONFIRMED, fault.at + fault_ns),
         ]
-    return build_search_run_record(log, RunAnalysis(outcome, list(findings), {}, [], None), "")
+    return summarize_faults_tried_in_run(log, RunAnalysis(outcome, list(findings), {}, [], None), "")
 
 
 def test_fault_after_the_violation_is_not_blamed():
@@ -93,10 +93,10 @@ def test_crash_point_after_which_cluster_never_formed_is_not_chosen_again():
     log = create_run_log(Plan(faults=("chaos",)), ())
     log.crash_visits = [CrashAttempt(NodePhase.FIRST_START, "kill after", fatal_point, points)]
     analysis = RunAnalysis(Outcome.INFRASTRUCTURE, [], {}, [], None)
-    memory.add_run(build_search_run_record(log, analysis, ""))
+    memory.add_run(summarize_faults_tried_in_run(log, analysis, ""))
     assert choose_next_point() != fatal_point
     log.interrupted = True
-    assert build_search_run_record(log, analysis, "").crash_visits == []
+    assert summarize_faults_tried_in_run(log, analysis, "").crash_visits == []
 
 
 def test_aborted_script_counts_as_attempt_but_not_as_try():

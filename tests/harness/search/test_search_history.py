@@ -28,7 +28,7 @@ def plan(tmp_path):
 def test_concurrent_runs_are_all_added_to_the_memory(plan):
     with ProcessPoolExecutor(2) as pool:
         list(pool.map(search_history_file.add_run_to_search_history, [plan] * 8, [RUN_RECORD] * 8))
-    memory = search_history_file.load_search_history(plan)
+    memory = search_history_file.load_tried_fault_counts(plan)
     assert memory.totals == SearchTotals(runs=8, seconds=240, faults=8, elections=16, restarts=24)
     assert memory.crash_points.phases[NodePhase.RESTART].points["create lock"].tries == {"kill before": 8}
 
@@ -37,9 +37,9 @@ def test_each_build_and_cluster_size_has_its_own_memory_in_the_results_folder(pl
     search_history_file.add_run_to_search_history(plan, RUN_RECORD)
     assert search_history_file.search_history_path(plan).parent.parent == tmp_path
     for change in ({"build": "other"}, {"nodes": 3}, {"system": "other/my store.py"}, {"options": ("a=/c",)}):
-        assert search_history_file.load_search_history(msgspec.structs.replace(plan, **change)).totals.runs == 0
+        assert search_history_file.load_tried_fault_counts(msgspec.structs.replace(plan, **change)).totals.runs == 0
     assert (
-        search_history_file.load_search_history(msgspec.structs.replace(plan, seed=9, name="nightly")).totals.runs == 1
+        search_history_file.load_tried_fault_counts(msgspec.structs.replace(plan, seed=9, name="nightly")).totals.runs == 1
     )
 
 

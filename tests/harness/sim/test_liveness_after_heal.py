@@ -23,7 +23,7 @@ from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from splitbrain.raftnode.build import CURRENT
-from splitbrain.workloads.scripted import planned_ops_from_events
+from splitbrain.workloads.scripted import extract_operations_to_replay
 from tests.support.harness.fake_cluster import FakeCluster, correct_response
 from tests.support.harness.manual_simulation import (
     advance_time,
@@ -82,7 +82,7 @@ def test_cluster_that_converges_after_a_while_passes_with_one_recovery_write() -
     assert log.findings == []
     assert [event["type"] for event in recording.events if event["key"] == RECOVERY_PROBE_KEY] == ["invoke", "ok"]
     # A replay sends its own recovery write, so the recorded one must not become part of the scenario.
-    assert not any(operation.key == RECOVERY_PROBE_KEY for operation in planned_ops_from_events(recording.events))
+    assert not any(operation.key == RECOVERY_PROBE_KEY for operation in extract_operations_to_replay(recording.events))
 
 
 def test_cluster_without_a_leader_fails_liveness_at_the_election() -> None:

@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.adapters.catalog import PreparedAdapter
-from splitbrain.harness.adapters.loader import AdapterChoice, AdapterError, load_and_prepare
+from splitbrain.harness.adapters.loader import AdapterChoice, AdapterError, load_adapter_and_call_prepare
 from splitbrain.harness.cluster import ClusterReport, Completion, Fault, FaultProgress, NodeEvent, OperationRequest
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
 from splitbrain.harness.clusters.real_cluster import RealCluster
@@ -33,7 +33,7 @@ def load_test_adapter(class_name: str = "BuiltinWithStatus", cluster: str = "loc
     """Returns an adapter from `builtin_node_adapters.py`, which also serves as its own other build."""
     file = Path(__file__).with_name("builtin_node_adapters.py")
     choice = AdapterChoice(str(file), class_name, settings={"cluster": cluster, "seed": 1})
-    loaded = load_and_prepare(choice)
+    loaded = load_adapter_and_call_prepare(choice)
     choice = msgspec.structs.replace(choice, settings=loaded.settings)
     adapter = PreparedAdapter(file.name, choice, loaded.capabilities, [], "")
     return msgspec.structs.replace(adapter, other_build=adapter)

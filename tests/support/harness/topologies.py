@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from splitbrain.harness.adapters.roles import Role, RoleDefaults, lay_out_roles
+from splitbrain.harness.adapters.roles import Role, RoleDefaults, assign_node_names_to_roles
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.topology import Topology
 
@@ -10,7 +10,7 @@ from splitbrain.harness.topology import Topology
 def lay_out(roles, counts=None):
     has_leader = any(role.leader for role in roles.values())
     defaults = RoleDefaults(port=8000, run_as="", durable=True, fails_fast=False, has_leader=has_leader)
-    return Topology(lay_out_roles(roles, counts or {}, defaults))
+    return Topology(assign_node_names_to_roles(roles, counts or {}, defaults))
 
 
 def make_plan_with_roles(topology, **fields):

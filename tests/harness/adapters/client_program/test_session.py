@@ -16,7 +16,7 @@ from splitbrain.harness.adapters.api import Node, System
 from splitbrain.harness.adapters.client_program import session
 from splitbrain.harness.adapters.client_program.declaration import ClientProgram
 from splitbrain.harness.adapters.client_threads import AdapterClient, ClientGroup
-from splitbrain.harness.adapters.responding_node import get_history_node
+from splitbrain.harness.adapters.responding_node import get_node_recorded_in_history
 from splitbrain.harness.cluster import Completion, OperationRequest
 from splitbrain.harness.driver.worker import classify_completion
 from splitbrain.harness.util.units import SECOND
@@ -137,7 +137,7 @@ def test_unreachable_node_does_not_count_as_responding(client: Client) -> None:
 @pytest.mark.parametrize("named, node", [("n2", "n2"), ("http://127.0.0.3:8000/", "n3"), (None, ""), ("db:1", "")])
 def test_history_names_only_the_node_that_the_program_names(client: Client, named: str | None, node: str) -> None:
     client.write(respond(node="n1"))
-    assert get_history_node(client.write(respond(node=named))[1].attempts[-1]) == node
+    assert get_node_recorded_in_history(client.write(respond(node=named))[1].attempts[-1]) == node
 
 
 def test_other_operations_use_the_methods_of_the_adapter(client: Client) -> None:

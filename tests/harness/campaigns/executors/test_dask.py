@@ -172,6 +172,6 @@ def test_run_on_a_worker_reads_and_extends_the_search_memory_of_the_results_fold
         pool.submit_job(Job(0, 0, plan, (plan.seed,)))
         (result,) = wait_for_all_results(pool)
     assert result.record.coverage.so_far.runs == 42
-    memory = search_history_file.load_search_history(plan)
+    memory = search_history_file.load_tried_fault_counts(plan)
     assert memory.totals == result.record.coverage.so_far
     assert memory.kinds

@@ -11,7 +11,7 @@ import pytest
 
 from splitbrain.harness.faults import catalog
 from splitbrain.harness.sim.cluster import SimulatedCluster
-from splitbrain.harness.sim.coverage.counters import COVERAGE_PROBES, Coverage, CoverageCounter, coverage_rows
+from splitbrain.harness.sim.coverage.counters import COVERAGE_PROBES, Coverage, CoverageCounter, build_coverage_table_rows
 from splitbrain.harness.sim.coverage.state_hash import hash_abstract_state
 from splitbrain.harness.sim.env.environment_parameters import Conditions, NetworkConditions
 from splitbrain.harness.util.units import MILLISECOND, SECOND
@@ -265,12 +265,12 @@ def test_figure_8_of_the_paper_hits_both_earlier_term_probes() -> None:
 def test_omitting_a_fault_type_removes_its_probes_from_the_hits() -> None:
     full_coverage = Coverage()
     run_faults_on_leader(full_coverage)
-    hit_probes = {row.name for row in coverage_rows(full_coverage) if row.hits}
+    hit_probes = {row.name for row in build_coverage_table_rows(full_coverage) if row.hits}
     missed_probes = {}
     for fault_type in ("partition", "pause", "stall", "power"):
         coverage = Coverage()
         run_faults_on_leader(coverage, omitted_type=fault_type)
-        missed_probes[fault_type] = hit_probes - {row.name for row in coverage_rows(coverage) if row.hits}
+        missed_probes[fault_type] = hit_probes - {row.name for row in build_coverage_table_rows(coverage) if row.hits}
     for fault_type, names in missed_probes.items():
         assert f"fault-{fault_type}" in names
     assert "leader-in-minority" in missed_probes["partition"]
@@ -288,7 +288,7 @@ def test_every_fault_type_has_a_probe() -> None:
 def test_coverage_table_lists_every_probe_with_the_missed_ones_last() -> None:
     coverage = Coverage()
     advance_time(create_cluster(coverage), 5.0)
-    rows = coverage_rows(coverage)
+    rows = build_coverage_table_rows(coverage)
     assert sorted(row.name for row in rows) == sorted(COVERAGE_PROBES)
     is_hit = [row.hits > 0 for row in rows]
     assert is_hit == sorted(is_hit, reverse=True)
