@@ -31,6 +31,7 @@ from splitbrain.harness.driver.scenario import (
     encode_scenario,
     generate_scenario,
 )
+from splitbrain.harness.failures.convert_sim_failure_to_real_cluster import convert_sim_faults_to_real_faults
 from splitbrain.harness.failures.export_scenario import (
     ExportResult,
     export_scenario,
@@ -39,7 +40,6 @@ from splitbrain.harness.failures.export_scenario import (
 from splitbrain.harness.failures.replay import replay_on_real_cluster
 from splitbrain.harness.failures.replay_scenario_loader import load_replay_source
 from splitbrain.harness.failures.shrink_sim import ShrinkResult, shrink_simulated_run
-from splitbrain.harness.failures.sim_to_real import convert_sim_faults_to_real_faults
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.sim.run import simulate

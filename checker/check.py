@@ -19,11 +19,11 @@ from .budget import Budget, BudgetMeter, OutOfBudgetError, validate_budget_type
 from .detect_unused_history_fields import find_unused_fields
 from .explain import explanation
 from .history import History, Op, validate_history_type
-from .models import update_result_inference
+from .models import infer_meaning_of_update_results
 from .models.ambiguous_history_interpretation import Interpretation, MeaningChoice
 from .models.base import Model, ModelError, format_frozen_value, validate_operations
 from .models.detect_unchecked_results import find_unused_results
-from .models.extract_embedded_keys import (
+from .models.extract_keys_from_values import (
     reject_keys_passed_as_read_arguments,
     require_keys_on_reads,
     split_keys_from_values,
@@ -313,7 +313,7 @@ def _normalize_keys_and_functions(history: History, model: Model) -> tuple[Histo
 def _list_interpretations(keyed: History, normalized: History, model: Model) -> list[Interpretation]:
     if isinstance(model, Versioned):
         return model.interpretations(normalized)
-    return update_result_inference.list_result_interpretations(keyed, normalized, model)
+    return infer_meaning_of_update_results.list_result_interpretations(keyed, normalized, model)
 
 
 def _format_ambiguity_message(invalid: _InterpretationVerdict, valid: Interpretation) -> str:

@@ -17,14 +17,14 @@ from . import timestamp_order
 from .budget import Budget, BudgetMeter, OutOfBudgetError
 from .check import Interrupted, check, find_linearization_witness
 from .formats import history_loader
-from .formats.apply_http_status_fields import has_outcomes_from_http_statuses
+from .formats.outcomes_from_http_status_column import has_outcomes_from_http_statuses
 from .history import History, HistoryError, Op
 from .models.base import Model, ModelError, Start
 from .models.catalog import infer_model_name, make_model
-from .models.extract_embedded_keys import split_keys_from_values
+from .models.extract_keys_from_values import split_keys_from_values
 from .models.function_aliases import normalize_function_name, resolve_function_alias
-from .models.update_result_inference import has_ambiguous_update_result
-from .reject_ambiguous_verdicts import (
+from .models.infer_meaning_of_update_results import has_ambiguous_update_result
+from .reject_verdict_based_on_guess import (
     reject_if_counter_results_are_ambiguous,
     reject_if_ignored_field_changes_verdict,
     reject_if_other_model_changes_verdict,

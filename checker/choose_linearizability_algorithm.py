@@ -13,7 +13,8 @@ General searches follow. A search that reaches its size limit gives up, and may 
 6. The "relaxed sweep" lets a timed-out operation take effect many times, so it can only prove "invalid".
 7. Beam search keeps only the most promising states, so it can only prove "valid".
 
-Each search exists both in plain Python and in compiled form; `search/algorithm_dispatch.py` chooses between them.
+Each search exists both in plain Python and in compiled form; `search/choose_python_or_numba_search.py` chooses between
+them.
 
 Transactions are instead checked for dependency cycles, as in Elle (`transactions/`). That check is exact for lists. For
 registers, "valid" only means that no contradiction was found.
@@ -29,8 +30,8 @@ from .fast import append_only, counters, locks, queues, stacks, unique_ids
 from .history import Op
 from .models.base import Model
 from .models.sets import ElementSet
-from .search.algorithm_dispatch import ObjectSearch
 from .search.breadth_first_search import Sweep
+from .search.choose_python_or_numba_search import ObjectSearch
 from .search.encode_operations_as_integers import Problem
 from .verdict import GaveUp, Invalid, Outcome
 

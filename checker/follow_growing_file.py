@@ -19,7 +19,7 @@ from .budget import Budget
 from .check import Interrupted, check
 from .check_history_file import INTERRUPTED_REASON
 from .formats import input_limits
-from .formats.fast_reader import has_key_value_pairs
+from .formats.fast_history_parser import has_key_value_pairs
 from .formats.history_loader import split_key_from_value
 from .formats.jsonl import convert_nan_or_infinity_to_string
 from .formats.tabular.rows_to_history import ResultFields, rename_aliased_fields

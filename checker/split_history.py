@@ -14,7 +14,7 @@ import numpy as np
 from .history import ColumnarOperations, History, Op, remap_operation_row_numbers
 from .history_columns import Columns
 from .models.base import Model, needs_whole_history
-from .models.extract_embedded_keys import has_keyed_and_unkeyed_operations
+from .models.extract_keys_from_values import has_keyed_and_unkeyed_operations
 from .models.user_model_validation import get_validated_partition_key, is_builtin_model
 from .value_interning import Integers
 

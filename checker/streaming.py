@@ -27,8 +27,8 @@ from .fast.incremental_list_checker import DuplicateAppendError, OnlineListCheck
 from .history import EventPairer, History, Op, extract_extra_fields, freeze, get_event_process
 from .models.base import Model, ModelError, format_frozen_value, needs_whole_history, validate_operations
 from .models.function_aliases import resolve_function_alias
+from .models.infer_meaning_of_update_results import has_ambiguous_update_result
 from .models.lists import AppendList
-from .models.update_result_inference import has_ambiguous_update_result
 from .models.user_model_validation import describe_exception, get_validated_partition_key, validate_model_instance
 from .report_ignored_input import NEMESIS_EVENTS, IgnoredKind, IgnoredTally
 from .search.incremental_linearizability_search import CannotCheckOnlineError, OnlineSweep

@@ -23,11 +23,11 @@ from splitbrain.harness.adapters.catalog import prepare_adapter
 from splitbrain.harness.cluster import ClusterError, ClusterReport, Completion, Fault, FaultProgress
 from splitbrain.harness.clusters.pytest_node_control import NodeControl, ObservedNode
 from splitbrain.harness.clusters.real_cluster import RealCluster
-from splitbrain.harness.config.custom_fault_names import validate_custom_fault_names
-from splitbrain.harness.config.named_fault import build_fault_from_name
 from splitbrain.harness.config.node_counts import map_roles_to_counts, parse_node_counts, require_counts_fit_roles
+from splitbrain.harness.config.parse_fault_from_name import build_fault_from_name
 from splitbrain.harness.config.plan import Plan, copy_plan_with_workloads
 from splitbrain.harness.config.plan_validation import validate_node_count
+from splitbrain.harness.config.validate_custom_fault_names import validate_custom_fault_names
 from splitbrain.harness.driver.loop import FIRST_LEADER_TIMEOUT_SECONDS
 from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY
 from splitbrain.harness.driver.worker import Worker, build_request, classify_completion

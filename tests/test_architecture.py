@@ -77,7 +77,7 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
             "generator",
             "mix",
             "scripted",
-            "alternating_load",
+            "alternate_load_between_builds",
             "workload",
             "invariants",
             "invariant_check",

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 
 from benchmarks.search_coverage import format_table
 from splitbrain.harness.campaigns.config import Campaign, Matrix
-from splitbrain.harness.disk.crash_coverage import NodePhase, PointSummary
+from splitbrain.harness.disk.crash_point_coverage import NodePhase, PointSummary
 from splitbrain.harness.search.fault_coverage import FaultKindSummary, SearchCoverage
-from splitbrain.harness.search.search_history import SearchTotals
+from splitbrain.harness.search.tried_fault_counts import SearchTotals
 from splitbrain.harness.util.errors import UsageError
 from tests.support.harness.fake_campaign import GENERIC_VIOLATION, FakeRunner, run_fake_campaign
 

@@ -1,7 +1,7 @@
 """The watch workload: clients write and delete keys with a common prefix, and read the store's change feed.
 
-A watcher keeps a stream of changes open between operations (`harness/adapters/watchers.py`). The clients of each node
-share three watchers, which look for different bugs:
+A watcher keeps a stream of changes open between operations (`harness/adapters/watch_stream_readers.py`). The clients of
+each node share three watchers, which look for different bugs:
 
 | watcher | behaviour | tests |
 |---|---|---|

@@ -35,7 +35,7 @@ from ..search.encode_operations_as_integers import OpKind, can_affect_verdict
 from ..split_history import SelectedOperations
 from ..verdict import Invalid, Outcome, Valid
 from . import rules
-from .first_failure import make_op_indeterminate
+from .first_nonlinearizable_event import make_op_indeterminate
 from .register_value_lifetimes import BEFORE_ALL, NEVER
 
 _MIN_OPS_FOR_ARRAYS = 10_000

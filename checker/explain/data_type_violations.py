@@ -19,7 +19,7 @@ from ..models.unique_ids_and_echo import UniqueIds
 from ..search.encode_operations_as_integers import Problem
 from ..verdict import Invalid
 from . import rules, text_formatting
-from .list_violations import diagnose_missing_elements
+from .append_list_violations import diagnose_missing_elements
 from .violation_diagnosis import Diagnosis
 
 _MAX_LOCK_OPS = 12

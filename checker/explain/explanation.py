@@ -3,8 +3,8 @@
 The steps are:
 
 1. Find the most severe violation on each invalid key (`classify_worst_violation.py`).
-2. Find the first operation that cannot be linearized (`first_failure.py`, or `locate_register_violation.py` for long
-   register histories).
+2. Find the first operation that cannot be linearized (`first_nonlinearizable_event.py`, or
+   `locate_register_violation.py` for long register histories).
 3. Find the values that this operation could legally have seen (`find_observable_states.py`).
 4. Look for a simple reason, such as "the value was already overwritten" (the `*_violations.py` modules).
 5. Shrink the history to a minimal counterexample (`minimal_counterexample.py`, `user_model_counterexample.py`).
@@ -35,9 +35,9 @@ from ..models.versioned_key_value import Versioned
 from ..sessions import guarantees
 from ..verdict import UNKNOWN, Valid, Verdict
 from . import (
+    append_list_violations,
     data_type_violations,
     initial_value_hint,
-    list_violations,
     minimal_counterexample,
     register_violations,
     response_formatting,
@@ -47,7 +47,7 @@ from . import (
 )
 from .classify_worst_violation import WorstViolation, find_worst_violation
 from .find_observable_states import find_possible_states
-from .first_failure import FirstFailure, build_first_failure_record, find_first_failure
+from .first_nonlinearizable_event import FirstFailure, build_first_failure_record, find_first_failure
 from .minimal_counterexample import MinimalCore
 from .model_cache import make_caching_model
 from .register_value_lifetimes import collect_value_lifetimes
@@ -310,7 +310,7 @@ def _diagnose_without_search(model: Model, failure: FirstFailure, all_ops: Seque
             failure.impossible, collect_value_lifetimes(model, failure.prefix), all_ops
         )
     if isinstance(model, AppendList):
-        return list_violations.diagnose_list_read(model, failure.impossible, failure.prefix, all_ops)
+        return append_list_violations.diagnose_list_read(model, failure.impossible, failure.prefix, all_ops)
     if isinstance(model, Versioned | ResultCheckingModel):
         return update_result_violations.diagnose_update_result(model, failure.impossible, failure.prefix)
     return data_type_violations.diagnose_data_type_violation(model, failure.impossible, failure.prefix, all_ops)

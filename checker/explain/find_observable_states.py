@@ -21,7 +21,7 @@ from ..models.base import NOTHING, Effect, Model, State
 from ..search import breadth_first_search
 from ..search.encode_operations_as_integers import Problem
 from ..verdict import GaveUp, Valid
-from .first_failure import FirstFailure
+from .first_nonlinearizable_event import FirstFailure
 from .register_value_lifetimes import (
     BEFORE_ALL,
     ValueLifetimes,

@@ -29,7 +29,7 @@ from ..models.versioned_key_value import Versioned
 from ..value_interning import thaw
 from ..verdict import Valid
 from . import text_formatting
-from .first_failure import FirstFailure
+from .first_nonlinearizable_event import FirstFailure
 from .register_value_lifetimes import get_value_written_by_operation
 
 _MAX_OBJECTS = 16

@@ -33,7 +33,7 @@ from ..search.encode_operations_as_integers import NEVER, OpKind, Problem
 from ..split_history import SelectedOperations
 from ..verdict import GaveUp, Valid
 from .find_observable_states import MAX_PROBES, PossibleStates, find_possible_states, merge_possible_states
-from .first_failure import (
+from .first_nonlinearizable_event import (
     FirstFailure,
     bisect_first_non_linearizable_return,
     find_last_return_position,
@@ -77,7 +77,7 @@ class EncodedObject:
         return self.get_operations([index])[0]
 
     def prefix_at(self, end: int) -> ProblemArrays:
-        """Returns the history as it was just after position `end`, like `first_failure.truncate_history_at`."""
+        """Returns the history as it was just after position `end`, like `truncate_history_at`."""
         encoded = self.encoded
         count = int(np.searchsorted(encoded.invoked, end, "right"))
         returned = np.where(encoded.returned[:count] <= end, encoded.returned[:count], NEVER)

@@ -30,9 +30,9 @@ from ..history import FAIL, OK, Op
 from ..models.base import NOTHING, Model, State
 from ..models.lists import AppendList
 from ..models.registers import Register
-from . import list_violations
+from . import append_list_violations
 from .brute_force_search import is_linearizable_by_brute_force
-from .first_failure import FirstFailure, make_op_indeterminate
+from .first_nonlinearizable_event import FirstFailure, make_op_indeterminate
 from .register_value_lifetimes import collect_value_lifetimes, get_value_written_by_operation
 
 _STEPS_PER_TRIAL = 2_000
@@ -99,7 +99,7 @@ def shrink_to_minimal_counterexample(
     # value of a failed write, the user needs to see that write.
     failed = [op for op in outside if op.type == FAIL]
     if isinstance(model, AppendList):
-        self_contained = list_violations.remove_unrelated_elements_from_reads(model, inside, failure.prefix)
+        self_contained = append_list_violations.remove_unrelated_elements_from_reads(model, inside, failure.prefix)
     else:
         self_contained = _weaken_ops_with_external_writers(model, failure, inside)
 

@@ -56,7 +56,11 @@ class ValueLifetimes(NamedTuple):
     def is_replacement(self, op: Op) -> bool:
         """Checks whether the operation requires one value and produces another, as a successful cas does."""
         effect = self.effects.get(op.invoked)
-        return effect is not None and effect.requires is not NOTHING and get_value_written_by_operation(effect) is not NOTHING
+        return (
+            effect is not None
+            and effect.requires is not NOTHING
+            and get_value_written_by_operation(effect) is not NOTHING
+        )
 
     def required_states(self) -> set[State]:
         """Returns the values that the register may need to hold to explain the completed operations.
@@ -213,7 +217,9 @@ def find_legal_read_values(
     unobserved = _group_unobserved_updates(lifetimes)
     # A read can always return the value of a write whose outcome is unknown, if nobody has seen that value yet. The
     # read returns after all other events, so the write can take effect just before it. BEFORE_ALL marks these values.
-    extra_values = {get_value_written_by_operation(lifetimes.effects[op.invoked]): BEFORE_ALL for op in unobserved.get(NOTHING, ())}
+    extra_values = {
+        get_value_written_by_operation(lifetimes.effects[op.invoked]): BEFORE_ALL for op in unobserved.get(NOTHING, ())
+    }
     # A write and the operations that depend on it form a block. Some blocks must start before the read, because one of
     # their operations returned before `invoke_position`. `horizon` is the latest invocation in those blocks.
     horizon = max(

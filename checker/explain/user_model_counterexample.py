@@ -19,7 +19,7 @@ from ..budget import Budget, BudgetMeter
 from ..history import FAIL, Op
 from ..models.base import Model, State
 from ..verdict import Valid
-from .first_failure import FirstFailure, make_op_indeterminate
+from .first_nonlinearizable_event import FirstFailure, make_op_indeterminate
 from .minimal_counterexample import MinimalCore, search_for_minimal_counterexample
 
 _MAX_SAMPLES = 64

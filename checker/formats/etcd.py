@@ -16,8 +16,8 @@ from ..value_interning import short_repr
 from . import jsonl
 from .etcd_watches import read_watches
 from .find_history_files import WATCH_FILE
-from .input_byte_reader import Source
 from .input_limits import iter_with_budget_checks
+from .read_file_pipe_or_gzip import Source
 from .reader_helpers import TruncatedInputError
 
 _REQUEST_TYPES = {

@@ -14,8 +14,8 @@ import msgspec
 from ..history import OK, HistoryError, Op
 from ..models.etcd_watches import WATCH_STREAM, RecordedWatch
 from . import jsonl
-from .input_byte_reader import Source
 from .input_limits import iter_with_budget_checks
+from .read_file_pipe_or_gzip import Source
 from .reader_helpers import TruncatedInputError
 
 

@@ -20,11 +20,11 @@ from ..budget import BudgetMeter
 from ..history import INFO, INVOKE, NEMESIS, OK, TYPES, History, HistoryError, Op, get_event_process
 from ..report_ignored_input import NEMESIS_EVENTS, IgnoredKind, IgnoredTally
 from ..value_interning import TOO_DEEP, freeze
-from . import etcd, find_history_files, jepsen, jsonl, limo_log_format, parquet, porcupine
-from .apply_http_status_fields import set_outcomes_from_http_statuses
-from .fast_reader import FastPathError, has_key_value_pairs
-from .input_byte_reader import Source
+from . import etcd, find_history_files, jepsen, jsonl, limo_queue_and_stack_logs, parquet, porcupine
+from .fast_history_parser import FastPathError, has_key_value_pairs
 from .input_limits import enforce_budget_while_reading, iter_with_budget_checks
+from .outcomes_from_http_status_column import set_outcomes_from_http_statuses
+from .read_file_pipe_or_gzip import Source
 from .reader_helpers import (
     OTHER_LOG_LINE,
     NumberedEvents,
@@ -110,8 +110,8 @@ FORMATS: dict[str, Format] = {
     "limo": Format(
         "LiMo's logs of queues and stacks",
         ".hist",
-        write=limo_log_format.write_limo_log,
-        read_events=limo_log_format.read_limo_events,
+        write=limo_queue_and_stack_logs.write_limo_log,
+        read_events=limo_queue_and_stack_logs.read_limo_events,
     ),
     "etcd": Format("the operations of etcd's robustness tests, JSON", ".operations.json", read_history=etcd.load),
     "parquet": Format(
@@ -217,7 +217,7 @@ def detect_text_format(text: str) -> str:
         return "jsonl"
     if not first_line.startswith(("{", "[", "(")) and csv_and_workbook_loader.detect_separator(text):
         return "csv"
-    if limo_log_format.LOG_START.match(first_line):
+    if limo_queue_and_stack_logs.LOG_START.match(first_line):
         return "limo"
     if jepsen.TXT_LINE_START.match(first_line):
         return "jepsen-txt"

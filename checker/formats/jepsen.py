@@ -14,9 +14,9 @@ from ..models.base import is_integer
 from ..models.registers import Register
 from ..value_interning import short_repr
 from .edn import EdnError, parse_first_value, parse_top_level_values, quote_string, to_edn
-from .fast_reader import FastEvent, FastHistoryBuilder, FastPathError
-from .input_byte_reader import Source
+from .fast_history_parser import FastEvent, FastHistoryBuilder, FastPathError
 from .jsonl import convert_to_fast_reader_event, decode_json_lines_block
+from .read_file_pipe_or_gzip import Source
 from .reader_helpers import (
     OTHER_LOG_LINE,
     NumberedEvents,

@@ -12,8 +12,8 @@ from typing import Any, BinaryIO
 import msgspec
 
 from ..history import EVENT_FIELDS, History, HistoryError, extract_extra_fields
-from .fast_reader import FastEvent, FastHistoryBuilder, FastPathError, FastRunEvent
-from .input_byte_reader import Source
+from .fast_history_parser import FastEvent, FastHistoryBuilder, FastPathError, FastRunEvent
+from .read_file_pipe_or_gzip import Source
 from .reader_helpers import NumberedEvents, TruncatedInputError, iter_numbered_lines, make_malformed_line_error
 from .tabular.infer_column_roles import is_result_column_name, is_time_column_name
 from .tabular.rows_to_history import rename_aliased_fields

@@ -15,8 +15,8 @@ import numpy as np
 from ..history import EVENT_FIELDS, INFO, OK, TYPES, History, HistoryError, Op, parse_completion_value_as_result
 from ..history_columns import EXTRA_FIELDS, NEVER, OPTIONAL_FIELDS
 from ..value_interning import freeze, thaw
-from .apply_http_status_fields import set_outcomes_from_http_statuses
 from .input_limits import iter_with_budget_checks
+from .outcomes_from_http_status_column import set_outcomes_from_http_statuses
 from .tabular.cell_parsing import normalize_cell
 from .tabular.infer_column_roles import is_header_row
 from .tabular.rows_to_history import TableRow, read_history_from_table

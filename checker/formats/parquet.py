@@ -15,9 +15,9 @@ from ..history_columns import NAMED_PROCESS_BASE, NEVER, OPTIONAL_FIELDS, UNKNOW
 from ..report_ignored_input import Ignored, IgnoredKind
 from ..value_interning import ValueTable
 from .edn import parse_top_level_values, to_edn
-from .input_byte_reader import Source
 from .input_limits import raise_if_over_memory_budget
 from .pandas_frames import ALL_COLUMNS, INTEGER_COLUMNS, OUTCOMES, VALUE_COLUMNS, from_frame
+from .read_file_pipe_or_gzip import Source
 
 MAGIC = b"PAR1"
 _METADATA_KEY = b"splitbrain"

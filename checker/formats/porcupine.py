@@ -12,8 +12,8 @@ import msgspec
 from ..history import FAIL, INFO, OK, History, HistoryError, Op
 from ..report_ignored_input import Ignored, IgnoredKind
 from ..value_interning import freeze, thaw, truncate_text
-from .input_byte_reader import Source
 from .input_limits import iter_with_budget_checks
+from .read_file_pipe_or_gzip import Source
 from .tabular.cell_parsing import is_failure_word
 from .writer_helpers import require_json_representable
 

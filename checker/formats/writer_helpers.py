@@ -12,7 +12,7 @@ import numpy.typing as npt
 from ..history import FAIL, INFO, INVOKE, OK, History, HistoryError, Op, rename_columns_clashing_with_event_fields
 from ..history_columns import INFO_CODE, NEVER, UNKNOWN, Columns
 from ..value_interning import NONE_CODE, Integers, thaw
-from .fast_reader import has_key_value_pairs
+from .fast_history_parser import has_key_value_pairs
 from .reader_helpers import is_transaction
 
 ECHOED_FUNCTIONS = frozenset({"write", "put", "cas", "append", "add", "insert", "enqueue", "push"})

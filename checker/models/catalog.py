@@ -13,8 +13,9 @@ from .base import Model, ModelError, Start, needs_whole_history, validate_operat
 from .cockroachdb_workloads import Comments, Monotonic, Sequential
 from .counters import Counter, EventualCounter
 from .etcd import EtcdModel
-from .extract_embedded_keys import split_keys_from_values
+from .extract_keys_from_values import split_keys_from_values
 from .function_aliases import normalize_history_functions
+from .infer_meaning_of_update_results import list_cli_choices_for_update_results
 from .kafka import Kafka
 from .key_value import KeyValue
 from .lists import AppendList
@@ -27,7 +28,6 @@ from .string_key_value import KeyValueStrings
 from .transactions import ListAppend, RegisterTransactions, Transactions
 from .unique_ids_and_echo import Echo, UniqueIds
 from .unknown_initial_value import UnknownInitModel
-from .update_result_inference import list_cli_choices_for_update_results
 from .versioned_key_value import MEANING_NAMES, Versioned, is_version_field_possibly_metadata
 from .watch import Watch
 from .work_queues import UnorderedWorkQueue, WorkQueue

@@ -16,7 +16,7 @@ class Counter(BuiltInModel):
     """A counter: add an amount, which may be negative, and read the sum.
 
     A failed add had no effect. This model ignores what an add returns, such as the new sum.
-    `update_result_inference.py` arranges for such results to be checked.
+    `infer_meaning_of_update_results.py` arranges for such results to be checked.
     """
 
     name = "counter"

@@ -20,8 +20,8 @@ from ..history import OK, History, Op
 from ..watches import anomalies
 from ..watches.anomalies import WatchAnomaly, describe_change
 from ..watches.change_log import ChangeLog
-from ..watches.records import Delivery, KeyChange, KeyUpdate, Stream
 from ..watches.stream_checks import find_stream_anomalies
+from ..watches.watch_event_types import Delivery, KeyChange, KeyUpdate, Stream
 from .etcd_values import hash_value_if_long
 
 WATCH_STREAM = "watch-stream"

@@ -10,7 +10,7 @@ import numpy as np
 
 from ..history import FAIL, INFO, OK, ColumnarOperations, History, Op
 from ..history_columns import OK_CODE
-from ..value_interning import stringify_value_ignoring_type, freeze, thaw
+from ..value_interning import freeze, stringify_value_ignoring_type, thaw
 from .base import Model, format_frozen_value
 from .micro_operations import READS
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from ..budget import BudgetMeter
 from ..history import OK, History, Op, freeze
-from ..value_interning import restore_key_types_of_json_object, is_frozen_list
+from ..value_interning import is_frozen_list, restore_key_types_of_json_object
 from ..verdict import Verdict
 from .base import BuiltInModel, Model, ModelError, Start, State, format_frozen_value
 from .micro_operations import APPENDS, READS, WRITES, find_request_response_mismatch, find_transaction_format_error

@@ -1,4 +1,4 @@
-"""Wraps a built-in model so that it also checks the results of updates; see `update_result_inference.py`."""
+"""Wraps a built-in model so that it also checks the results of updates; see `infer_meaning_of_update_results.py`."""
 
 from __future__ import annotations
 

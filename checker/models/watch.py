@@ -17,8 +17,8 @@ from ..verdict import UNKNOWN, VALID, Verdict
 from ..watches import anomalies
 from ..watches.anomalies import WatchAnomaly, build_watch_verdict, describe_change, describe_completion
 from ..watches.change_log import ChangeLog
-from ..watches.records import Delivery, KeyChange, KeyUpdate, Stream
 from ..watches.stream_checks import find_stream_anomalies
+from ..watches.watch_event_types import Delivery, KeyChange, KeyUpdate, Stream
 from .base import BuiltInModel, is_integer
 
 WATCH = "watch"

@@ -14,7 +14,7 @@ from ..budget import BudgetMeter
 from ..models.base import Model
 from ..verdict import INVALID, UNKNOWN
 from . import check_single_key, worker_pool
-from .batching import check_in_batches
+from .batch_small_keys import check_in_batches
 from .check_single_key import KeyCheck
 
 

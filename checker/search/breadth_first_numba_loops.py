@@ -24,9 +24,9 @@ from .encode_operations_as_arrays import NONE, SLOT_COUNT, UNKNOWN, Int8Array, I
 from .encode_operations_as_integers import NEVER, OpKind
 from .numba_helpers import (
     SOURCE_CHECKSUM,
-    jit_compile_without_refcounting,
     compile_with_numba,
     hash_int,
+    jit_compile_without_refcounting,
     look_up_next_state,
     lowest_set_bit,
 )

@@ -18,7 +18,14 @@ from ..history_columns import FAIL_CODE, Columns
 from ..models.base import NOTHING, Model, State, is_method_override_up_to_date
 from ..models.user_model_validation import get_declared_fields
 from ..split_history import SelectedOperations
-from .encode_operations_as_integers import NEVER, OpKind, Problem, Transitions, can_affect_verdict, classify_as_read_or_blind_write
+from .encode_operations_as_integers import (
+    NEVER,
+    OpKind,
+    Problem,
+    Transitions,
+    can_affect_verdict,
+    classify_as_read_or_blind_write,
+)
 
 Int64Array = npt.NDArray[np.int64]
 Int32Array = npt.NDArray[np.int32]

@@ -19,7 +19,7 @@ from ..models.registers import Register
 from ..transactions.analyze import analyze_history
 from ..transactions.jit import override_min_input_size_for_jit
 from . import numba_helpers
-from .algorithm_dispatch import ObjectSearch
+from .choose_python_or_numba_search import ObjectSearch
 from .encode_operations_as_integers import Problem
 
 _CONCURRENT_WRITES = 12

@@ -11,8 +11,8 @@ guarantees for weakly consistent replicated data"):
 A session is the sequence of operations of one process on one object. After an indeterminate operation, the client
 continues under a new process number, as a new session.
 
-`register_guarantees.py` checks registers, and `list_guarantees.py` checks lists. Both checks are exact, but they must
-be able to tell which operation wrote each value that was read. Otherwise the guarantees are reported as undecided.
+`register_guarantees.py` checks registers, and `append_list_guarantees.py` checks lists. Both checks are exact, but they
+must be able to tell which operation wrote each value that was read. Otherwise the guarantees are reported as undecided.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from ..history import Op
 from ..models.base import Model
 from ..models.lists import AppendList
 from ..search.encode_operations_as_integers import can_affect_verdict
-from . import list_guarantees, register_guarantees, staleness
+from . import append_list_guarantees, register_guarantees, staleness
 from .guarantee_definitions import GUARANTEES, HOLDS, MONOTONIC_READS, READ_YOUR_WRITES, GuaranteeResult
 from .staleness import StaleRead, StaleReads
 
@@ -60,7 +60,7 @@ def check_object_session_guarantees(
             *register_guarantees.check_register_session_guarantees(model, operations, data_loss_position)
         )
     relevant_ops = [op for op in operations if can_affect_verdict(model, op)]
-    results = list_guarantees.check_list_session_guarantees(model.init, relevant_ops)
+    results = append_list_guarantees.check_list_session_guarantees(model.init, relevant_ops)
     stale_reads = None
     is_decided = any(result.holds is not None for result in results.values())
     if is_decided and not model.init:

@@ -20,7 +20,7 @@ import msgspec
 
 from ..explain.register_value_lifetimes import NEVER
 from ..history import OK, Op, freeze
-from .list_guarantees import (
+from .append_list_guarantees import (
     MAX_COMPARISONS,
     Elements,
     ElementsByRead,

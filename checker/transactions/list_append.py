@@ -74,7 +74,9 @@ class ListVersions:
     def _mark_inconsistent_keys(self) -> None:
         table = self.table
         columns = table.kind, table.key, table.start, table.length, table.elements
-        run_interpreted_or_compiled(numba_kernels.compare_reads_with_longest_read, *columns, self.longest_read, self.mismatch)
+        run_interpreted_or_compiled(
+            numba_kernels.compare_reads_with_longest_read, *columns, self.longest_read, self.mismatch
+        )
         self.is_consistent[table.key[self.mismatch >= 0]] = False
         # Mark the keys whose longest read contains an element twice. `position` remembers only one of the two places.
         # So look for an element that is not at its remembered place.

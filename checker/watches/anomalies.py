@@ -10,7 +10,7 @@ from ..explain.text_formatting import capitalize_first, format_completion_time, 
 from ..history import Op
 from ..models.base import format_frozen_value
 from ..verdict import INVALID, VALID, Verdict
-from .records import KeyChange
+from .watch_event_types import KeyChange
 
 MISSING = "watch-missing-event"
 RESUME_GAP = "watch-resume-gap"

@@ -16,7 +16,7 @@ from ..budget import BudgetMeter
 from ..history import FAIL, Op
 from . import anomalies
 from .anomalies import WatchAnomaly, describe_change, describe_completion
-from .records import Delivery, KeyChange, KeyUpdate, Stream
+from .watch_event_types import Delivery, KeyChange, KeyUpdate, Stream
 
 
 class ChangeLog:

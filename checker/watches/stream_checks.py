@@ -15,7 +15,7 @@ from ..budget import BudgetMeter
 from . import anomalies
 from .anomalies import WatchAnomaly, describe_change, describe_completion
 from .change_log import ChangeLog
-from .records import Delivery, KeyChange, Stream
+from .watch_event_types import Delivery, KeyChange, Stream
 
 
 def find_stream_anomalies(stream: Stream, log: ChangeLog, meter: BudgetMeter) -> Iterator[WatchAnomaly]:

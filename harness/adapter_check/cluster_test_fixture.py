@@ -15,7 +15,7 @@ import msgspec
 from splitbrain.harness.adapters.loader import AdapterError
 from splitbrain.harness.cluster import ClusterError, Completion, NodeEvent, OperationAttempt, OperationRequest
 from splitbrain.harness.clusters.real_cluster import RealCluster
-from splitbrain.harness.net.interface import AddressPair, LossyNetwork
+from splitbrain.harness.net.network_fault_interface import AddressPair, LossyNetwork
 from splitbrain.harness.nodes.extract_node_errors import summarize_node_output
 from splitbrain.harness.util.units import SECOND
 

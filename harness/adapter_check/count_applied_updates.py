@@ -127,7 +127,9 @@ def list_sample_write_operations(marker: int) -> Iterator[UpdateProbe]:
 
 def find_write_that_works_on_empty_key(fixture: CheckFixture) -> UpdateProbe | None:
     """Returns an update that the adapter supports and that needs no existing value, such as a write, or else None."""
-    return next((probe for probe in list_sample_write_operations(0) if not probe.setup and _is_supported(fixture, probe)), None)
+    return next(
+        (probe for probe in list_sample_write_operations(0) if not probe.setup and _is_supported(fixture, probe)), None
+    )
 
 
 def _is_supported(fixture: CheckFixture, probe: UpdateProbe) -> bool:

@@ -10,7 +10,7 @@ from splitbrain.harness.adapter_check.cluster_test_fixture import (
     expected_read_result,
 )
 from splitbrain.harness.adapter_check.findings import FindingCollector
-from splitbrain.harness.adapters.cluster_operator import MAINTENANCE_TIMEOUT_SECONDS
+from splitbrain.harness.adapters.cluster_admin_actions import MAINTENANCE_TIMEOUT_SECONDS
 from splitbrain.harness.adapters.loader import AdapterError, AdapterProgrammingError
 from splitbrain.harness.adapters.validate_operation_results import format_value
 

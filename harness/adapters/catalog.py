@@ -37,7 +37,7 @@ from splitbrain.harness.adapters.select_container_image import (
 )
 from splitbrain.harness.adapters.store_specific_checks import StoreSpecificChecks
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.compose.deployment import Deployment
+from splitbrain.harness.compose.project_containers import Deployment
 from splitbrain.harness.containers.images import Image
 from splitbrain.harness.topology import Topology
 from splitbrain.harness.util.errors import UsageError, require_known_name
@@ -364,7 +364,9 @@ def _load_and_build(
     The returned `AdapterChoice` also names the folders of the libraries and of the built sources.
     """
     if adapter_name == BUILTIN:
-        return choice, load_adapter_and_call_prepare(choice)  # The built-in adapter is trusted, so it may run in this process.
+        return choice, load_adapter_and_call_prepare(
+            choice
+        )  # The built-in adapter is trusted, so it may run in this process.
     if explanation := explain_why_real_clusters_cannot_run():
         raise ClusterError(explanation)
     add_sbin_to_path()

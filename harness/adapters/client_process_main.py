@@ -38,7 +38,12 @@ from splitbrain.harness.adapters.api import Node, Nodes, System, record_connect_
 from splitbrain.harness.adapters.client_threads import GRACE_SECONDS, ClientGroup, copy_node, enforce_deadlines
 from splitbrain.harness.adapters.custom_fault_api import CustomFaultRunner, is_custom_fault_method
 from splitbrain.harness.adapters.deprecated_api_aliases import get_member_by_any_alias
-from splitbrain.harness.adapters.loader import AdapterChoice, AdapterError, create_adapter_for_upgrade_test, load_adapter
+from splitbrain.harness.adapters.loader import (
+    AdapterChoice,
+    AdapterError,
+    create_adapter_for_upgrade_test,
+    load_adapter,
+)
 from splitbrain.harness.adapters.locate_adapter_errors import (
     find_adapter_line_of_thread,
     format_error_with_location,

@@ -39,18 +39,21 @@ from splitbrain.harness.adapters.api import (
     last_response_status,
     unchecked_error_status,
 )
-from splitbrain.harness.adapters.client_program.declaration import find_client_program
+from splitbrain.harness.adapters.client_program.client_program_config import find_client_program
 from splitbrain.harness.adapters.client_program.session import ProgramFailedError, ProgramSession
+from splitbrain.harness.adapters.convert_custom_op_args_and_results import (
+    bind_arguments_to_adapter_method,
+    convert_result_to_json,
+)
 from splitbrain.harness.adapters.deprecated_api_aliases import get_member_by_any_alias
 from splitbrain.harness.adapters.detect_adapter_bugs import is_programming_error
-from splitbrain.harness.adapters.locate_adapter_errors import find_adapter_line_of_thread, locate_error, locate_method
-from splitbrain.harness.adapters.operation_values import bind_arguments_to_adapter_method, convert_result_to_json
-from splitbrain.harness.adapters.responding_node import (
+from splitbrain.harness.adapters.identify_responding_node import (
     UNKNOWN_NODE,
-    record_responding_node,
     has_contacted_several_nodes,
     read_peer_address,
+    record_responding_node,
 )
+from splitbrain.harness.adapters.locate_adapter_errors import find_adapter_line_of_thread, locate_error, locate_method
 from splitbrain.harness.adapters.validate_operation_results import (
     UNACKNOWLEDGED,
     find_result_error,
@@ -58,7 +61,7 @@ from splitbrain.harness.adapters.validate_operation_results import (
     normalize_value,
 )
 from splitbrain.harness.adapters.watch_api import WATCH_METHOD
-from splitbrain.harness.adapters.watchers import WatchContractError, WatcherGroup, WatchRequest
+from splitbrain.harness.adapters.watch_stream_readers import WatchContractError, WatcherGroup, WatchRequest
 from splitbrain.harness.cluster import (
     STATUS_NO_RESPONSE,
     STATUS_OK,

@@ -22,12 +22,11 @@ from typing import Any, TypedDict, cast
 import msgspec
 
 from splitbrain.harness.adapters import validate_optional_attributes
+from splitbrain.harness.adapters.adapter_compose_config import ComposeDeclaration, read_compose_declaration
 from splitbrain.harness.adapters.api import System
 from splitbrain.harness.adapters.client_program.build import ClientProgramError, build_client_program
-from splitbrain.harness.adapters.client_program.declaration import find_client_program
-from splitbrain.harness.adapters.compose_declaration import ComposeDeclaration, read_compose_declaration
+from splitbrain.harness.adapters.client_program.client_program_config import find_client_program
 from splitbrain.harness.adapters.custom_fault_api import CustomFaultDeclaration
-from splitbrain.harness.adapters.declared_settings import parse_set_options, read_declared_settings
 from splitbrain.harness.adapters.deprecated_api_aliases import (
     CURRENT_NAMES,
     EARLIER_NAMES,
@@ -40,8 +39,9 @@ from splitbrain.harness.adapters.locate_adapter_errors import (
     format_error_with_location,
     locate_method,
 )
+from splitbrain.harness.adapters.parse_store_settings import parse_set_options, read_declared_settings
 from splitbrain.harness.adapters.randomized_settings import choose_random_setting_values, extract_option_names
-from splitbrain.harness.adapters.roles import RoleDefaults, RoleError, declares_roles, assign_node_names_to_roles
+from splitbrain.harness.adapters.roles import RoleDefaults, RoleError, assign_node_names_to_roles, declares_roles
 from splitbrain.harness.topology import UNNAMED_ROLE, RoleLayout, Topology
 from splitbrain.harness.util.errors import UsageError
 

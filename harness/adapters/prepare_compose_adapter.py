@@ -9,15 +9,15 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.harness.adapters.compose_declaration import ComposeDeclaration
+from splitbrain.harness.adapters.adapter_compose_config import ComposeDeclaration
 from splitbrain.harness.adapters.loader import AdapterCapabilities, AdapterChoice
 from splitbrain.harness.adapters.roles import Role, RoleDefaults, RoleError, assign_node_names_to_roles
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.compose.deployment import Deployment, Instance
+from splitbrain.harness.compose.docker_compose_cli import ComposeSource
 from splitbrain.harness.compose.load_project import load_project
 from splitbrain.harness.compose.plan_mounts import plan_mounts
+from splitbrain.harness.compose.project_containers import Deployment, Instance
 from splitbrain.harness.compose.project_model import Project
-from splitbrain.harness.compose.run_compose_program import ComposeSource
 from splitbrain.harness.compose.service_images import ensure_service_images
 from splitbrain.harness.containers.docker_engine import connect_to_engine
 from splitbrain.harness.topology import NO_PORT, RoleLayout

@@ -124,8 +124,8 @@ class FaultTiming:
         """Returns whether starting this fault now could take down too many nodes of one role (kind of node).
 
         An adapter can limit how many of a role's nodes may be down at once (`at_most_down`). Each fault respects that
-        limit when it picks its targets (`harness/faults/aims.py`), but two faults together might not. So the result is
-        True if another fault already has nodes of the same role down.
+        limit when it picks its targets (`harness/faults/parse_targeted_fault_names.py`), but two faults together might
+        not. So the result is True if another fault already has nodes of the same role down.
         """
         log = self._log
         if not log.plan.roles or fault.family not in OUTAGE_TYPES:

@@ -5,7 +5,7 @@ the same `check_workload_history` on a run's folder. A history therefore gets th
 
 | module | findings |
 |---|---|
-| `history_findings.py` | histories that break the store's consistency model |
+| `verdict_to_findings.py` | histories that break the store's consistency model |
 | `raft/` | broken invariants of Raft |
 | `node_exits.py`, `scan_node_logs.py` | nodes that exit by themselves, and errors in their logs |
 | `liveness.py` | a healed cluster that does not serve |
@@ -23,14 +23,13 @@ import msgspec
 from splitbrain.checker import Budget, History, Interrupted, Model, Verdict, check
 from splitbrain.harness.adapters.catalog import get_store_specific_checks
 from splitbrain.harness.adapters.store_specific_checks import ExtraCheck
-from splitbrain.harness.analysis.consistency import STEP_BUDGET, check_workload_history, promised_consistency
-from splitbrain.harness.analysis.corrupted_node_exemptions import (
+from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import (
     corrupted_nodes,
     list_file_damage,
     make_note_about_file_damage,
 )
+from splitbrain.harness.analysis.consistency import STEP_BUDGET, check_workload_history, promised_consistency
 from splitbrain.harness.analysis.findings import Finding, sort_root_causes_first, worst_outcome
-from splitbrain.harness.analysis.history_findings import findings_from_verdict
 from splitbrain.harness.analysis.liveness import findings_for_missing_final_reads
 from splitbrain.harness.analysis.node_exits import findings_for_node_exits
 from splitbrain.harness.analysis.pass_criteria import ADVICE_LOWER_RATE, PassCriterion, evaluate_pass_criteria
@@ -50,6 +49,7 @@ from splitbrain.harness.analysis.run_log import (
     started_faults,
 )
 from splitbrain.harness.analysis.scan_node_logs import find_logged_errors
+from splitbrain.harness.analysis.verdict_to_findings import findings_from_verdict
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.power_cut import UNSYNCED_NAMES
 from splitbrain.harness.outcome import Check, Outcome

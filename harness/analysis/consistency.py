@@ -33,7 +33,7 @@ from splitbrain.harness.adapters.consistency_levels import (
     TRANSACTION_MODELS,
     choose_consistency_model_to_check,
 )
-from splitbrain.harness.analysis.final_state import LATE_UPDATE, check_final_state
+from splitbrain.harness.analysis.check_final_reads import LATE_UPDATE, check_final_state
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import is_read
 from splitbrain.workloads.invariant_check import check_invariants

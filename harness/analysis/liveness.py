@@ -11,11 +11,11 @@ The store is blamed only if every other cause is ruled out:
 from __future__ import annotations
 
 from splitbrain.harness.adapters.detect_adapter_bugs import PROGRAMMING_ERROR_ADVICE
-from splitbrain.harness.analysis.corrupted_node_exemptions import corrupted_nodes, make_finding_for_corrupted_node
+from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import corrupted_nodes, make_finding_for_corrupted_node
 from splitbrain.harness.analysis.error_signature import error_signature
 from splitbrain.harness.analysis.findings import Finding
+from splitbrain.harness.analysis.look_up_preceding_faults import describe_last_crash
 from splitbrain.harness.analysis.pass_criteria import MAX_HARNESS_STALL_NS
-from splitbrain.harness.analysis.past_fault_queries import describe_last_crash
 from splitbrain.harness.analysis.run_log import RunLog, started_faults
 from splitbrain.harness.analysis.scan_node_logs import find_error_of_unresponsive_node
 from splitbrain.harness.fault_phase import FaultPhase

@@ -15,10 +15,10 @@ import re
 
 from splitbrain.harness.adapters.catalog import get_store_specific_checks
 from splitbrain.harness.adapters.store_specific_checks import FailedAssertion
-from splitbrain.harness.analysis.corrupted_node_exemptions import corrupted_nodes, make_finding_for_corrupted_node
+from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import corrupted_nodes, make_finding_for_corrupted_node
 from splitbrain.harness.analysis.error_signature import error_signature
 from splitbrain.harness.analysis.findings import Finding
-from splitbrain.harness.analysis.past_fault_queries import (
+from splitbrain.harness.analysis.look_up_preceding_faults import (
     describe_faults_before,
     describe_last_crash,
     describe_lost_data,
@@ -26,7 +26,7 @@ from splitbrain.harness.analysis.past_fault_queries import (
 )
 from splitbrain.harness.analysis.run_log import NodeExit, RunLog, find_last_crash_fault
 from splitbrain.harness.cluster import NodeEvent
-from splitbrain.harness.disk.crash_coverage import NodePhase
+from splitbrain.harness.disk.crash_point_coverage import NodePhase
 from splitbrain.harness.faults.describe_crash import FIRST_START_ADVICE
 from splitbrain.harness.nodes.extract_node_errors import CRASH_LINE, summarize_node_output
 from splitbrain.harness.nodes.log_patterns import HOST_ERROR, NETWORK_ERROR

@@ -46,12 +46,12 @@ from splitbrain.harness.analysis.run_log import (
 from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.plan import CHAOS
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.aims import expand_fault_name_per_target, has_target_role_or_node
 from splitbrain.harness.faults.bitrot import BIT_ROT
 from splitbrain.harness.faults.catalog import FAULT_TYPES, NODE_KILLING_TYPES, parse_fault_type_from_name
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER
 from splitbrain.harness.faults.kill import KILL
+from splitbrain.harness.faults.parse_targeted_fault_names import expand_fault_name_per_target, has_target_role_or_node
 from splitbrain.harness.faults.partition import PARTITION
 from splitbrain.harness.util.units import NEVER_NS, SECOND
 

@@ -20,7 +20,7 @@ from splitbrain.harness.analysis.findings import NODE_FAILURE_CHECKS, Finding
 from splitbrain.harness.analysis.raft.read_event_logs import EventSource
 from splitbrain.harness.cluster import ClusterCapabilities, Fault, FaultProgress, Trigger, cluster_capabilities
 from splitbrain.harness.config.plan import CHAOS, Plan
-from splitbrain.harness.disk.crash_coverage import CrashAttempt, PointSummary
+from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, PointSummary
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES, describe_fault, parse_fault_type_from_name
 from splitbrain.harness.faults.crash import CRASH

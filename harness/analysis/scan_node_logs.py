@@ -22,7 +22,7 @@ import msgspec
 from splitbrain.harness.adapters.loader import AdapterCapabilities
 from splitbrain.harness.analysis.error_signature import error_signature
 from splitbrain.harness.analysis.findings import Finding
-from splitbrain.harness.analysis.past_fault_queries import (
+from splitbrain.harness.analysis.look_up_preceding_faults import (
     describe_faults_before,
     describe_last_crash,
     is_exit_justified_by_fault,

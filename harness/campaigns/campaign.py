@@ -1,7 +1,7 @@
 """Runs a campaign, which is a test matrix, from start to end. As many runs as the machine allows execute in parallel.
 
 - `config.py` reads the campaign's file.
-- `matrix.py` expands it into configurations (called cells in the code), each with its seeds.
+- `expand_test_matrix.py` expands it into configurations (called cells in the code), each with its seeds.
 - `campaign_folder.py` creates or resumes the results folder.
 - `job_dispatcher.py` runs the jobs that `scheduler.py` chooses.
 - `journal.py` stores the results, and `aggregate_results.py` counts them.
@@ -36,6 +36,7 @@ from splitbrain.harness.campaigns.compare.run_both_builds import (
 from splitbrain.harness.campaigns.config import Campaign, parse_duration_seconds
 from splitbrain.harness.campaigns.delete_old_runs import delete_expired_runs
 from splitbrain.harness.campaigns.executors.local_process_pool import LocalProcessPool, WorkerPool
+from splitbrain.harness.campaigns.expand_test_matrix import Cell, expand_campaign, format_campaign_configuration_label
 from splitbrain.harness.campaigns.failure_groups import COMPARISONS_FOLDER
 from splitbrain.harness.campaigns.job_dispatcher import JobDispatcher
 from splitbrain.harness.campaigns.journal import write_campaign_metadata
@@ -45,7 +46,6 @@ from splitbrain.harness.campaigns.known_failures import (
     lookup_failure_triage_status,
     read_known_failures,
 )
-from splitbrain.harness.campaigns.matrix import Cell, expand_campaign, format_campaign_configuration_label
 from splitbrain.harness.campaigns.output.write_campaign_reports import write_campaign_outputs
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.check_open_file_limit import require_file_descriptors

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from splitbrain.harness.adapters.builtin.resolve_node_builds import read_git_revision_and_dirty_flag
 from splitbrain.harness.campaigns.config import Campaign, parse_duration_seconds
+from splitbrain.harness.campaigns.expand_test_matrix import expand_campaign
 from splitbrain.harness.campaigns.failure_groups import METADATA_FILE
 from splitbrain.harness.campaigns.journal import (
     METADATA_VERSION,
@@ -21,10 +22,9 @@ from splitbrain.harness.campaigns.journal import (
     read_campaign_metadata,
     write_campaign_metadata,
 )
-from splitbrain.harness.campaigns.matrix import expand_campaign
 from splitbrain.harness.run_dir import create_unique_folder
 from splitbrain.harness.util.errors import UsageError
-from splitbrain.harness.util.files import lock_folder, format_path_as_text
+from splitbrain.harness.util.files import format_path_as_text, lock_folder
 from splitbrain.harness.util.progress import ProgressReporter
 
 

@@ -12,6 +12,7 @@ from splitbrain.harness.analysis.failure_signature import signature_matches
 from splitbrain.harness.analysis.findings import worst_outcome
 from splitbrain.harness.campaigns.aggregate_results import CampaignResults, FailureGroup
 from splitbrain.harness.campaigns.compare.comparison_result import Comparison
+from splitbrain.harness.campaigns.expand_test_matrix import Cell, format_campaign_configuration_label
 from splitbrain.harness.campaigns.failure_groups import (
     CampaignSummary,
     GroupStatus,
@@ -23,7 +24,6 @@ from splitbrain.harness.campaigns.failure_groups import (
 )
 from splitbrain.harness.campaigns.journal import CampaignMetadata
 from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus, lookup_failure_triage_status
-from splitbrain.harness.campaigns.matrix import Cell, format_campaign_configuration_label
 from splitbrain.harness.faults.catalog import LEADERLESS_KIND_NAMES
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.counterexample import faults_active_at_violation

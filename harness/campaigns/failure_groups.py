@@ -13,7 +13,10 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.legacy_results import migrate_legacy_failure_signature, migrate_legacy_failure_signatures
+from splitbrain.harness.analysis.legacy_results import (
+    migrate_legacy_failure_signature,
+    migrate_legacy_failure_signatures,
+)
 from splitbrain.harness.campaigns.known_failures import KnownFailure, TriageStatus, lookup_failure_triage_status
 from splitbrain.harness.reports.format_findings import describe_failure_signature
 from splitbrain.harness.util.stats import Estimate

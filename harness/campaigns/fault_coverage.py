@@ -9,12 +9,12 @@ import msgspec
 
 from splitbrain.harness.campaigns.aggregate_results import CampaignResults
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.disk.crash_coverage import NodePhase, PointSummary
+from splitbrain.harness.disk.crash_point_coverage import NodePhase, PointSummary
 from splitbrain.harness.reports.fault_coverage_grid import CoverageMap, build_fault_coverage_grid
-from splitbrain.harness.reports.role_table import RoleTable, build_role_table
+from splitbrain.harness.reports.faults_per_node_role_table import RoleTable, build_role_table
 from splitbrain.harness.runner.run_result import RunResult, sum_faults_of_conclusive_runs
 from splitbrain.harness.search.fault_coverage import FaultKindSummary, SearchCoverage
-from splitbrain.harness.search.search_history import SearchTotals
+from splitbrain.harness.search.tried_fault_counts import SearchTotals
 from splitbrain.harness.util.text import format_count
 
 

@@ -34,7 +34,7 @@ from splitbrain.harness.reports.format_findings import format_reason
 from splitbrain.harness.run_dir import ResultsWriteError
 from splitbrain.harness.runner.run import run_plan, run_scenario
 from splitbrain.harness.runner.run_result import RunResult, make_run_result
-from splitbrain.harness.search.search_history import SearchHistory
+from splitbrain.harness.search.tried_fault_counts import SearchHistory
 from splitbrain.harness.sim.coverage.counters import Coverage
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.errors import UsageError

@@ -13,10 +13,10 @@ from splitbrain.checker.terminal_escaping import escape_single_line
 from splitbrain.harness.analysis.failure_signature import violation_signatures
 from splitbrain.harness.campaigns.config import Campaign, Matrix, ScenarioEntry, read_campaign
 from splitbrain.harness.campaigns.journal import read_campaign_metadata
-from splitbrain.harness.campaigns.run_recovery import read_stored_run
+from splitbrain.harness.campaigns.recover_interrupted_run_results import read_stored_run
 from splitbrain.harness.config.node_counts import parse_node_counts
-from splitbrain.harness.failures.portable_paths import encode_portable_scenario, rebase_file_paths
 from splitbrain.harness.failures.replay_scenario_loader import SCENARIO_FILE, load_replay_source
+from splitbrain.harness.failures.rewrite_scenario_file_paths import encode_portable_scenario, rebase_file_paths
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.search.allowed_faults import uses_search_history
 from splitbrain.harness.util.errors import UsageError

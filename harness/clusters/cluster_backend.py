@@ -11,7 +11,7 @@ from pathlib import Path
 from splitbrain.harness.adapters.client_process_pool import ClientProcesses
 from splitbrain.harness.clusters.cleanup_steps import CleanupStep
 from splitbrain.harness.disk.disk_fault_interface import Disks
-from splitbrain.harness.net.interface import Network, ProcessHandle, ProcessStarter
+from splitbrain.harness.net.network_fault_interface import Network, ProcessHandle, ProcessStarter
 from splitbrain.harness.nodes.cluster_node import ClusterNode, NodeProgram, NodeRuntime
 
 

@@ -21,11 +21,11 @@ from splitbrain.harness.clusters.container_node import ContainerSpec
 from splitbrain.harness.clusters.docker_cluster import DockerBackend, open_docker_cluster
 from splitbrain.harness.compose import resolve_service_names
 from splitbrain.harness.compose.create_mounts import RunMounts, chown_folders_to_current_user
-from splitbrain.harness.compose.deployment import Instance
 from splitbrain.harness.compose.host_names import format_hosts_file
-from splitbrain.harness.compose.translate_service import ServiceTranslator
+from splitbrain.harness.compose.project_containers import Instance
+from splitbrain.harness.compose.service_to_container_options import ServiceTranslator
 from splitbrain.harness.containers.docker_engine import Engine, format_engine_error
-from splitbrain.harness.net.interface import FIRST_CLIENT_OCTET, FIRST_NODE_OCTET
+from splitbrain.harness.net.network_fault_interface import FIRST_CLIENT_OCTET, FIRST_NODE_OCTET
 from splitbrain.harness.nodes.cluster_node import ClusterNode, NodeProgram, NodeRuntime
 from splitbrain.harness.nodes.extract_node_errors import STDOUT
 from splitbrain.harness.process.clean_up_orphan_processes import temp_folder_prefix

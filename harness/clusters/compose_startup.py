@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.compose_container import ONE_SHOT_ADVICE, ComposeContainer
 from splitbrain.harness.clusters.node_startup import ROLE_START_TIMEOUT_SECONDS, NodeNotServingError
-from splitbrain.harness.compose.deployment import Deployment, Instance
+from splitbrain.harness.compose.project_containers import Deployment, Instance
 from splitbrain.harness.compose.project_model import Condition
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.nodes.extract_node_errors import summarize_node_output

@@ -19,7 +19,7 @@ from docker.errors import APIError
 from requests.exceptions import RequestException
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.clusters.container_streams import STREAM_STDOUT, attach_to_container, read_stream_frames
+from splitbrain.harness.clusters.container_stdio import STREAM_STDOUT, attach_to_container, read_stream_frames
 from splitbrain.harness.clusters.process_node import append_newline_if_missing
 from splitbrain.harness.clusters.signal_container_process import ContainerProcess
 from splitbrain.harness.containers.container_launch import (

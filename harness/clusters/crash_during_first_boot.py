@@ -22,7 +22,13 @@ import msgspec
 from splitbrain.harness.analysis.run_log import NodeExit, RunLog
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.disk.crash_coverage import CoverageRecord, CrashAttempt, CrashChoice, CrashCoverage, NodePhase
+from splitbrain.harness.disk.crash_point_coverage import (
+    CoverageRecord,
+    CrashAttempt,
+    CrashChoice,
+    CrashCoverage,
+    NodePhase,
+)
 from splitbrain.harness.disk.disk_fault_interface import Disks, TrapMode
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext
@@ -32,7 +38,12 @@ from splitbrain.harness.faults.crash_at_syscall import (
     SYSCALL_TIMEOUT_SECONDS,
     build_syscall_breakpoint_for_crash,
 )
-from splitbrain.harness.faults.describe_crash import FIRST_START_ADVICE, Crash, encode_crashes_as_fault_parameters, describe_crashes
+from splitbrain.harness.faults.describe_crash import (
+    FIRST_START_ADVICE,
+    Crash,
+    describe_crashes,
+    encode_crashes_as_fault_parameters,
+)
 from splitbrain.harness.faults.fault_type import shuffled_copy
 from splitbrain.harness.faults.targets import resolve_targets
 from splitbrain.harness.faults.validate_crash_parameters import validate_crash_parameters

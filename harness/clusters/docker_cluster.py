@@ -40,8 +40,8 @@ from splitbrain.harness.containers.images import Image, resolve_image_id
 from splitbrain.harness.containers.node_image import PROJECT_ROOT, ensure_node_image
 from splitbrain.harness.disk.syscall_interceptor_client import DiskDaemonClient
 from splitbrain.harness.faults.catalog import any_fault_needs_fsync_interception
-from splitbrain.harness.net.interface import FIRST_CLIENT_OCTET, ProcessHandle
 from splitbrain.harness.net.netns.bridge_network import BridgeNetwork
+from splitbrain.harness.net.network_fault_interface import FIRST_CLIENT_OCTET, ProcessHandle
 from splitbrain.harness.nodes.cluster_node import NodeProgram, NodeRuntime
 from splitbrain.harness.process.clean_up_orphan_processes import ProcessLedger
 from splitbrain.harness.util.errors import HostError

@@ -23,7 +23,7 @@ from splitbrain.harness.clusters.cluster_event_queue import ReportQueue
 from splitbrain.harness.clusters.crash_during_first_boot import FirstStart
 from splitbrain.harness.clusters.process_node import ChildProcessStarter
 from splitbrain.harness.clusters.real_cluster import RealCluster
-from splitbrain.harness.net.interface import FIRST_NODE_OCTET, AddressPair, Impairment, is_port_open
+from splitbrain.harness.net.network_fault_interface import FIRST_NODE_OCTET, AddressPair, Impairment, is_port_open
 from splitbrain.harness.nodes.cluster_node import NodeProgram, NodeRuntime
 from splitbrain.harness.util.errors import HostError
 

@@ -15,7 +15,7 @@ from pathlib import Path
 from requests.exceptions import RequestException
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.clusters.container_streams import STREAM_STDOUT, attach_to_container, read_stream_frames
+from splitbrain.harness.clusters.container_stdio import STREAM_STDOUT, attach_to_container, read_stream_frames
 from splitbrain.harness.containers.docker_engine import (
     NAME_PREFIX,
     Engine,

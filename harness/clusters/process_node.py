@@ -20,7 +20,7 @@ from typing import IO
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.disk.syscall_interceptor_client import DiskDaemonClient, wrap_in_seccomp_launcher
-from splitbrain.harness.net.interface import ProcessHandle, ProcessStarter
+from splitbrain.harness.net.network_fault_interface import ProcessHandle, ProcessStarter
 from splitbrain.harness.nodes.cluster_node import NodeProgram
 from splitbrain.harness.nodes.extract_node_errors import STDERR
 from splitbrain.harness.process import node_init_process, pdeathsig, tree

@@ -14,7 +14,7 @@ from functools import partial
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters.node_startup import NODE_START_TIMEOUT_SECONDS
 from splitbrain.harness.clusters.real_cluster import RealCluster
-from splitbrain.harness.disk.crash_coverage import WRITE_CALL
+from splitbrain.harness.disk.crash_point_coverage import WRITE_CALL
 from splitbrain.harness.disk.disk_fault_interface import Disks, TrapMode, TrapSpec
 from splitbrain.harness.disk.name_crash_points import SYSCALL_SIGNATURES, replace_path_counters_with_wildcards
 from splitbrain.harness.nodes.extract_node_errors import summarize_node_output

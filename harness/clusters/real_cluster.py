@@ -46,7 +46,7 @@ from splitbrain.harness.containers.docker_engine import format_engine_error
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext
 from splitbrain.harness.faults.targets import find_role_of_fault
-from splitbrain.harness.net.interface import FIRST_CLIENT_OCTET, FIRST_NODE_OCTET, ProcessHandle
+from splitbrain.harness.net.network_fault_interface import FIRST_CLIENT_OCTET, FIRST_NODE_OCTET, ProcessHandle
 from splitbrain.harness.net.partitions import PartitionTracker
 from splitbrain.harness.nodes.cluster_node import (
     EVENTS_FILE,
@@ -185,7 +185,9 @@ class RealCluster:
         for index, name in enumerate(self.node_ids):
             self.client_addresses[name] = backend.address_of_host(FIRST_CLIENT_OCTET + index)
             address = backend.address_of_host(FIRST_NODE_OCTET + index)
-            locations.append(parse_node_address_into_location(self.topology, name, address, str(backend.create_data_folder(name))))
+            locations.append(
+                parse_node_address_into_location(self.topology, name, address, str(backend.create_data_folder(name)))
+            )
         with (backend.folder / "adapter.log").open("ab") as log:
 
             def start_client_process(node: str, arguments: Sequence[str], pipes: tuple[int, int]) -> ProcessHandle:

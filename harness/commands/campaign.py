@@ -18,8 +18,8 @@ from splitbrain.harness.campaigns.executors.dask import DaskPool
 from splitbrain.harness.campaigns.executors.local_process_pool import LocalProcessPool, WorkerPool
 from splitbrain.harness.campaigns.failure_groups import GroupStatus, GroupSummary
 from splitbrain.harness.campaigns.fault_coverage import build_role_tables_by_store, sum_fault_coverage_by_store
+from splitbrain.harness.campaigns.filter_campaign_by_store import select_systems
 from splitbrain.harness.campaigns.output.markdown import format_github_annotations
-from splitbrain.harness.campaigns.select_systems import select_systems
 from splitbrain.harness.campaigns.upload import check_destination_writable, upload_campaign
 from splitbrain.harness.commands.terminal_output import (
     JsonOption,

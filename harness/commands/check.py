@@ -29,7 +29,7 @@ from splitbrain.checker.formats.convert import rename_fields_reserved_by_harness
 from splitbrain.checker.formats.find_history_files import list_unread_files
 from splitbrain.checker.terminal_escaping import escape_single_line
 from splitbrain.harness.analysis.consistency import LINEARIZABLE, promised_consistency
-from splitbrain.harness.commands.check_options import (
+from splitbrain.harness.commands.check_command_options import (
     AllowTornTailOption,
     CheckBudgetOption,
     CheckSettings,

@@ -17,7 +17,7 @@ from splitbrain.checker.terminal_escaping import escape_single_line
 from splitbrain.harness.analysis.consistency import LINEARIZABLE, check_workload_history
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.legacy_results import load_stored_findings
-from splitbrain.harness.commands.check_options import CheckSettings
+from splitbrain.harness.commands.check_command_options import CheckSettings
 from splitbrain.harness.commands.check_progress import CheckProgressDisplay
 from splitbrain.harness.config.user_workloads import UserWorkloadError, register_workload_file
 from splitbrain.harness.outcome import Check, Outcome

@@ -49,9 +49,9 @@ from splitbrain.harness.config.node_counts import parse_node_counts
 from splitbrain.harness.config.plan import (
     ADAPTER_CHECK_SKIPPED_WARNING,
     Plan,
+    copy_plan_with_workloads,
     mark_explicit_fields,
     parse_seed_range,
-    copy_plan_with_workloads,
 )
 from splitbrain.harness.faults.catalog import expand_short_fault_name
 from splitbrain.harness.outcome import Outcome

@@ -15,10 +15,10 @@ import msgspec
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.commands.client_templates import write_client_template
 from splitbrain.harness.commands.terminal_output import print_plain
-from splitbrain.harness.compose.guess_roles import RoleGuess, guess_dashboards, guess_run_once_services, guess_roles
+from splitbrain.harness.compose.docker_compose_cli import ComposeSource
+from splitbrain.harness.compose.guess_roles import RoleGuess, guess_dashboards, guess_roles, guess_run_once_services
 from splitbrain.harness.compose.load_project import load_project
 from splitbrain.harness.compose.project_model import Project
-from splitbrain.harness.compose.run_compose_program import ComposeSource
 from splitbrain.harness.compose.service_images import ImageDefaults, find_service_image
 from splitbrain.harness.containers.docker_engine import connect_to_engine
 from splitbrain.harness.util.errors import UsageError

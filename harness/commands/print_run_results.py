@@ -9,6 +9,7 @@ from pathlib import Path
 from rich.markup import escape
 from rich.table import Column, Table
 
+from splitbrain.harness.analysis.fault_counts_per_node_role import describe_roles_never_hit
 from splitbrain.harness.analysis.findings import (
     EXIT_STATUS,
     Finding,
@@ -16,7 +17,6 @@ from splitbrain.harness.analysis.findings import (
     sort_root_causes_first,
     worst_outcome,
 )
-from splitbrain.harness.analysis.role_coverage import describe_roles_never_hit
 from splitbrain.harness.commands.run_multiple_seeds import group_violations
 from splitbrain.harness.commands.terminal_output import (
     make_stdout_console,

@@ -16,7 +16,7 @@ from splitbrain.harness.commands.print_run_results import exit_status_for_runs, 
 from splitbrain.harness.commands.run_options import SkipAdapterCheckOption
 from splitbrain.harness.commands.terminal_output import JsonOption, ResultsOption, print_json, print_plain
 from splitbrain.harness.config.plan import parse_cluster_type
-from splitbrain.harness.failures.adapt_scripted_faults import has_scripted_faults
+from splitbrain.harness.failures.prepare_scripted_faults_for_replay import has_scripted_faults
 from splitbrain.harness.failures.replay import (
     ReplayStatistics,
     SimulatedReplay,

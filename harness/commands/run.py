@@ -55,8 +55,8 @@ from splitbrain.harness.commands.run_options import (
     SystemOption,
     TimeOption,
     WorkloadOption,
-    list_options_given_on_command_line,
     find_settings_given_by_user,
+    list_options_given_on_command_line,
 )
 from splitbrain.harness.commands.terminal_output import (
     JsonOption,
@@ -68,7 +68,13 @@ from splitbrain.harness.commands.terminal_output import (
     split_comma_option,
 )
 from splitbrain.harness.config.node_counts import parse_node_counts
-from splitbrain.harness.config.plan import MAX_SEEDS, Plan, mark_explicit_fields, parse_seed_range, copy_plan_with_workloads
+from splitbrain.harness.config.plan import (
+    MAX_SEEDS,
+    Plan,
+    copy_plan_with_workloads,
+    mark_explicit_fields,
+    parse_seed_range,
+)
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.demos.bank import BANK_WORKLOAD, BUGGY_BANK_BUILD, WITHDRAWALS, run_bank_demo
 from splitbrain.harness.failures.schedule_file import load_fault_schedule_into_plan
@@ -77,7 +83,10 @@ from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.run_dir import ResultsWriteError, require_writable_results_dir
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult
-from splitbrain.harness.runner.simulate_git_revision import is_build_from_other_git_revision, run_command_with_git_revision
+from splitbrain.harness.runner.simulate_git_revision import (
+    is_build_from_other_git_revision,
+    run_command_with_git_revision,
+)
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.harness.util.progress import make_progress_reporter

@@ -8,7 +8,7 @@ from pathlib import Path
 from rich.markup import escape
 from rich.table import Column, Table
 
-from splitbrain.harness.analysis.role_coverage import describe_roles_never_hit
+from splitbrain.harness.analysis.fault_counts_per_node_role import describe_roles_never_hit
 from splitbrain.harness.commands.terminal_output import (
     JsonOption,
     ResultsOption,

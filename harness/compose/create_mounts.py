@@ -14,8 +14,8 @@ from pathlib import Path, PurePosixPath
 from typing import Any
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.compose.deployment import Deployment, Instance
 from splitbrain.harness.compose.plan_mounts import PlannedMount, Storage, plan_mounts
+from splitbrain.harness.compose.project_containers import Deployment, Instance
 from splitbrain.harness.compose.project_model import FileDefinition, FileReference
 from splitbrain.harness.containers.docker_engine import Engine, labels_for_run, remove_container
 

@@ -11,7 +11,7 @@ import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 
-from splitbrain.harness.compose.deployment import Deployment, Instance, list_mounted_files
+from splitbrain.harness.compose.project_containers import Deployment, Instance, list_mounted_files
 from splitbrain.harness.compose.project_model import Project, Service
 
 MAX_LABEL_LENGTH = 63

@@ -6,14 +6,14 @@ from collections.abc import Collection
 
 import msgspec
 
-from splitbrain.harness.compose.host_names import find_fixed_addresses_in_files, list_fixed_addresses
-from splitbrain.harness.compose.project_model import FileDefinition, Project, Service
-from splitbrain.harness.compose.run_compose_program import (
+from splitbrain.harness.compose.docker_compose_cli import (
     ComposeSource,
     list_profiles,
     read_compose_env_variable,
     resolve_compose_file,
 )
+from splitbrain.harness.compose.host_names import find_fixed_addresses_in_files, list_fixed_addresses
+from splitbrain.harness.compose.project_model import FileDefinition, Project, Service
 from splitbrain.harness.compose.unsupported_keys import find_unsupported_keys
 from splitbrain.harness.util.errors import UsageError, require_known_name
 

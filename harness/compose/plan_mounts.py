@@ -17,7 +17,7 @@ from pathlib import Path, PurePosixPath
 
 import msgspec
 
-from splitbrain.harness.compose.deployment import Deployment, Instance
+from splitbrain.harness.compose.project_containers import Deployment, Instance
 from splitbrain.harness.compose.project_model import Mount
 from splitbrain.harness.util.text import join_with_and
 

@@ -15,8 +15,8 @@ from docker.errors import ImageNotFound
 from requests.exceptions import RequestException
 
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.compose.docker_compose_cli import ComposeSource, build_images
 from splitbrain.harness.compose.project_model import Project
-from splitbrain.harness.compose.run_compose_program import ComposeSource, build_images
 from splitbrain.harness.containers.docker_engine import Engine, format_engine_error
 from splitbrain.harness.containers.images import Image, ProgressReporter
 from splitbrain.harness.containers.store_image import DOCKERFILE_REPOSITORY

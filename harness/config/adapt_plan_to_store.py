@@ -14,11 +14,10 @@ from splitbrain.harness.adapters.consistency_levels import (
 )
 from splitbrain.harness.adapters.loader import FALLBACK_METHODS, AdapterCapabilities
 from splitbrain.harness.config.adapter_workloads import set_plan_workloads_from_adapter
-from splitbrain.harness.config.custom_fault_names import validate_custom_fault_names
 from splitbrain.harness.config.node_counts import require_counts_fit_roles
 from splitbrain.harness.config.plan import CHAOS, EXTERNAL_CLUSTER, Plan
 from splitbrain.harness.config.plan_validation import validate_plan
-from splitbrain.harness.faults.aims import expand_fault_name_per_target, has_target_role_or_node
+from splitbrain.harness.config.validate_custom_fault_names import validate_custom_fault_names
 from splitbrain.harness.faults.catalog import (
     FAULT_TYPES,
     NODE_KILLING_TYPES,
@@ -32,6 +31,7 @@ from splitbrain.harness.faults.compound.catalog import (
     expand_compound_fault_name,
 )
 from splitbrain.harness.faults.disk_errors import DISK
+from splitbrain.harness.faults.parse_targeted_fault_names import expand_fault_name_per_target, has_target_role_or_node
 from splitbrain.harness.faults.power_cut import POWER
 from splitbrain.harness.faults.trigger_store_maintenance import MAINTENANCE, NO_MAINTENANCE_ACTIONS
 from splitbrain.harness.topology import Topology

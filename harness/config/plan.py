@@ -15,7 +15,7 @@ from splitbrain.harness.faults.catalog import (
     SCHEDULABLE_TYPES,
     all_variants_of,
 )
-from splitbrain.harness.topology import RoleLayout, Topology, make_uniform_topology, generate_node_names
+from splitbrain.harness.topology import RoleLayout, Topology, generate_node_names, make_uniform_topology
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.units import SECOND
 

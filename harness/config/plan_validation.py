@@ -14,7 +14,6 @@ from splitbrain.harness.adapters.catalog import BUILTIN, find_adapter
 from splitbrain.harness.adapters.consistency_levels import explain_why_workload_is_unsupported
 from splitbrain.harness.config.adapter_workloads import set_plan_workloads_from_adapter
 from splitbrain.harness.config.chaos_strategies import STRATEGIES
-from splitbrain.harness.config.custom_fault_names import is_shipped_adapter, may_be_custom_fault
 from splitbrain.harness.config.node_counts import MAX_NODES, require_counts_fit_roles
 from splitbrain.harness.config.plan import (
     CHAOS,
@@ -28,7 +27,7 @@ from splitbrain.harness.config.plan import (
     parse_cluster_type,
     register_user_workloads,
 )
-from splitbrain.harness.faults.aims import expand_fault_name_per_target, has_target_role_or_node
+from splitbrain.harness.config.validate_custom_fault_names import is_shipped_adapter, may_be_custom_fault
 from splitbrain.harness.faults.bitrot import BIT_ROT, REAL_ONLY_KINDS
 from splitbrain.harness.faults.catalog import (
     OPT_IN_VARIANTS,
@@ -40,6 +39,7 @@ from splitbrain.harness.faults.catalog import (
 )
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.faults.min_nodes_per_fault import fault_fits_cluster, min_nodes_for_fault
+from splitbrain.harness.faults.parse_targeted_fault_names import expand_fault_name_per_target, has_target_role_or_node
 from splitbrain.harness.faults.version_change import VERSION
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.program_name import PROGRAM
@@ -211,7 +211,11 @@ def _validate_chaos_faults(plan: Plan) -> None:
 
 def _validate_cluster_size(plan: Plan) -> None:
     for name in plan.faults:
-        if not has_target_role_or_node(name, plan.topology) and not plan.roles and not fault_fits_cluster(name, plan.nodes):
+        if (
+            not has_target_role_or_node(name, plan.topology)
+            and not plan.roles
+            and not fault_fits_cluster(name, plan.nodes)
+        ):
             possible = [fault_type for fault_type in SCHEDULABLE_TYPES if fault_fits_cluster(fault_type, plan.nodes)]
             raise UsageError(
                 f"{name} faults need at least {min_nodes_for_fault(name)} nodes, --nodes is {plan.nodes};"

@@ -26,8 +26,8 @@ from msgspec.structs import replace
 from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.chaos_strategies import CONTROL_STRATEGY, STRATEGY_WEIGHTS
 from splitbrain.harness.config.random_sim_environment import (
-    draw_node_raft_settings,
     draw_network_disk_and_raft_settings,
+    draw_node_raft_settings,
     has_low_snapshot_threshold,
 )
 from splitbrain.harness.config.random_sim_faults import (

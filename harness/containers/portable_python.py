@@ -28,11 +28,11 @@ LOADER = "lib/ld.so"
 LIBRARIES = "lib"
 MODULES = "modules"
 PROBE_TIMEOUT_SECONDS = 60
-PROBE_SCRIPT = Path(__file__).with_name("list_loaded_files.py")
+PROBE_SCRIPT = Path(__file__).with_name("list_python_runtime_files.py")
 
 
 class LoadedFiles(msgspec.Struct, frozen=True):
-    """Holds the output of `list_loaded_files.py`."""
+    """Holds the output of `list_python_runtime_files.py`."""
 
     loader: str
     libraries: list[str]
@@ -40,7 +40,7 @@ class LoadedFiles(msgspec.Struct, frozen=True):
 
 
 def portable_python_command(folder: str, main_module: ModuleType) -> tuple[str, ...]:
-    """Returns the command that runs a module with the copy of Python that `copy_host_python_for_containers` has made."""
+    """Returns the command that runs a module with the Python that `copy_host_python_for_containers` has copied."""
     loader = (f"{folder}/{LOADER}", "--library-path", f"{folder}/{LIBRARIES}")
     # UTF-8 mode is turned on, so that Python does not need a codec for the image's locale.
     python = (f"{folder}/{INTERPRETER}", "-I", "-S", "-X", "utf8")

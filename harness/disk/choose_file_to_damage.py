@@ -133,7 +133,9 @@ class DamageChooser(msgspec.Struct, frozen=True):
         path = paths[int(rng.random() * len(paths))]
         match request.kind:
             case DamageKind.BIT_FLIP:
-                return plan_bit_flip(path, find_nonzero_byte_at_fraction(path, request.place), rng.randrange(BITS_PER_BYTE))
+                return plan_bit_flip(
+                    path, find_nonzero_byte_at_fraction(path, request.place), rng.randrange(BITS_PER_BYTE)
+                )
             case DamageKind.TRUNCATION:
                 return plan_truncation(path, find_nonzero_byte_at_fraction(path, request.place))
             case DamageKind.OLD_BLOCK:

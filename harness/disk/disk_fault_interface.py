@@ -13,7 +13,7 @@ from typing import Any, Protocol
 
 import msgspec
 
-from splitbrain.harness.disk.crash_coverage import syscall_of_crash_point
+from splitbrain.harness.disk.crash_point_coverage import syscall_of_crash_point
 from splitbrain.harness.util.thread_safe_structs import make_struct_decoding_thread_safe
 
 

@@ -12,7 +12,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from splitbrain.harness.analysis.corrupted_node_exemptions import corrupted_nodes
+from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import corrupted_nodes
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.driver.poll_cluster_events import poll_cluster, wait_before_retry
 from splitbrain.harness.driver.submit_client_operations import invoke_operation

@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import msgspec
 
-from splitbrain.harness.analysis.corrupted_node_exemptions import describe_file_damage, is_file_damage
+from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import describe_file_damage, is_file_damage
 from splitbrain.harness.analysis.run_log import describe_fault_with_actual_target, has_live_leader
 from splitbrain.harness.cluster import FINAL_PHASES, Fault, FaultProgress
 from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.aimed_policy import choose_schedule_policy
 from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES, parse_fault_type_from_name
 from splitbrain.harness.faults.schedule import generate_extra_fault, update_fault_parameters
+from splitbrain.harness.faults.schedule_targeted_faults import choose_schedule_policy
 from splitbrain.harness.faults.triggers import EndFault, FaultScheduler, MissedFault, SchedulerAction, StartFault
 
 
@@ -86,7 +86,9 @@ def _start_fault(loop: LoopState, action: StartFault) -> None:
         # another fault.
         del loop.fault_scheduler.active_faults[fault.id]
         evidence = {"reason": "another fault had taken down as many nodes of its role as `at_most_down` allows"}
-        record_fault_phase_change(loop, FaultProgress(fault.id, FaultPhase.NOT_REACHED, loop.cluster.now(), {}, evidence))
+        record_fault_phase_change(
+            loop, FaultProgress(fault.id, FaultPhase.NOT_REACHED, loop.cluster.now(), {}, evidence)
+        )
         return
     if event := action.trigger_event:
         _record_fault_step(loop, FaultProgress(fault.id, FaultPhase.TRIGGERED, event.at, {"actor": event.node}))

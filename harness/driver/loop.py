@@ -25,7 +25,7 @@ from splitbrain.harness.analysis.run_log import RunLog, find_nodes_with_unhealed
 from splitbrain.harness.cluster import LEADER_POLL_FAILED, Cluster, ClusterError, ClusterTiming, NodeEvent
 from splitbrain.harness.config.plan import COMPARISON_SIDES, Plan
 from splitbrain.harness.driver.await_watchers import await_watchers
-from splitbrain.harness.driver.error_tracker import ErrorTracker
+from splitbrain.harness.driver.client_error_tracker import ErrorTracker
 from splitbrain.harness.driver.final_reads import await_convergence, compare_replicas, drain_queues, run_final_reads
 from splitbrain.harness.driver.handle_node_events import REQUIRED_EVENT_KINDS, handle_node_event
 from splitbrain.harness.driver.load_phases import (
@@ -42,7 +42,7 @@ from splitbrain.harness.faults.triggers import FaultScheduler, warn_if_trigger_d
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.harness.util.units import MILLISECOND, SECOND
-from splitbrain.workloads.alternating_load import AlternatingLoad
+from splitbrain.workloads.alternate_load_between_builds import AlternatingLoad
 from splitbrain.workloads.arrivals import LONG_TIMEOUT_CLIENT_STRIDE, GeneratedLoad, Load, TimeoutSampler
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.mix import WorkloadMix

@@ -11,7 +11,7 @@ from splitbrain.harness.analysis.replica_comparison import ReadReplica
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.cluster import Cluster, Fault, Introspection
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.driver.error_tracker import ErrorTracker
+from splitbrain.harness.driver.client_error_tracker import ErrorTracker
 from splitbrain.harness.driver.recorder import Recording
 from splitbrain.harness.driver.worker import Worker
 from splitbrain.harness.faults.triggers import FaultScheduler

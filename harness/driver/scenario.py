@@ -23,7 +23,7 @@ from splitbrain.harness.faults.replace_node import REPLACE
 from splitbrain.harness.faults.schedule import generate_schedule
 from splitbrain.harness.faults.triggers import drop_references_to_removed_faults
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
-from splitbrain.harness.search.search_history import SearchHistory
+from splitbrain.harness.search.tried_fault_counts import SearchHistory
 from splitbrain.harness.sim.env.environment_parameters import Conditions, HostConditions
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.units import SECOND

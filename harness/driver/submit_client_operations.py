@@ -6,10 +6,14 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.adapters.responding_node import RESPONDERS_FILE, get_actual_responding_node, get_node_recorded_in_history
+from splitbrain.harness.adapters.identify_responding_node import (
+    RESPONDERS_FILE,
+    get_actual_responding_node,
+    get_node_recorded_in_history,
+)
 from splitbrain.harness.adapters.validate_operation_results import UNACKNOWLEDGED
+from splitbrain.harness.analysis.check_final_reads import order_independent_repr
 from splitbrain.harness.analysis.consistency import SESSION_CONSISTENCY_LEVELS
-from splitbrain.harness.analysis.final_state import order_independent_repr
 from splitbrain.harness.cluster import ANY_NODE, Completion
 from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY, LoopState, ReadId
 from splitbrain.harness.driver.worker import Worker, build_request, classify_completion

@@ -13,11 +13,11 @@ from splitbrain.harness.analysis.failure_signature import finding_signature
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING, Plan
 from splitbrain.harness.driver.scenario import Scenario
-from splitbrain.harness.failures.portable_paths import encode_portable_scenario, rebase_file_paths
+from splitbrain.harness.failures.find_faults_that_caused_violation import select_primary_violation
 from splitbrain.harness.failures.replay import ensure_report_page
 from splitbrain.harness.failures.replay_scenario_loader import SCENARIO_FILE
+from splitbrain.harness.failures.rewrite_scenario_file_paths import encode_portable_scenario, rebase_file_paths
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
-from splitbrain.harness.failures.suspect_faults import select_primary_violation
 from splitbrain.harness.faults.catalog import describe_fault
 from splitbrain.harness.reports.format_findings import describe_failure_signature
 from splitbrain.harness.reports.outcome_explanation import explain_outcome

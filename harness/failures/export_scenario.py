@@ -1,7 +1,7 @@
 """Converts a failing simulated run into a scenario for a real cluster.
 
 Real nodes run at another speed, so a fault at a fixed time would hit them in another state. The export therefore ties
-each fault to an event, such as "3 ms after the 2nd leader is elected" (see `find_fault_triggers.py`).
+each fault to an event, such as "3 ms after the 2nd leader is elected" (see `replace_fault_times_with_triggers.py`).
 
 To choose the events, it runs simulations that imitate the real cluster, with slow starts and TCP. It keeps the events
 that reproduce the failure most often. Like real runs, these simulations are checked only by their history and the
@@ -21,11 +21,14 @@ import msgspec
 from splitbrain.harness.analysis.findings import Failure, extract_failures
 from splitbrain.harness.cluster import Fault, FaultTime, Trigger
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario
+from splitbrain.harness.failures.convert_sim_failure_to_real_cluster import (
+    convert_sim_faults_to_real_faults,
+    is_failure_reproduced,
+)
 from splitbrain.harness.failures.failure_summary import simulate_with_events, summarize_scenario
-from splitbrain.harness.failures.find_fault_triggers import generate_trigger_variants
-from splitbrain.harness.failures.scenario_metrics import FailureRate
+from splitbrain.harness.failures.replace_fault_times_with_triggers import generate_trigger_variants
+from splitbrain.harness.failures.scenario_size_and_failure_rate import FailureRate
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
-from splitbrain.harness.failures.sim_to_real import is_failure_reproduced, convert_sim_faults_to_real_faults
 from splitbrain.harness.faults.catalog import describe_fault
 from splitbrain.harness.faults.format_fault_descriptions import describe_trigger
 from splitbrain.harness.sim.env.environment_parameters import (

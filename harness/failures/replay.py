@@ -4,7 +4,7 @@ A replay in the simulator is exact, and must end in the same failure. If the bui
 unchanged, it must also produce the same trace.
 
 A replay on a real cluster is only approximate, so it is repeated several times. The same bug may cause a different
-symptom there. `sim_to_real.py` decides which symptoms count as the same failure.
+symptom there. `convert_sim_failure_to_real_cluster.py` decides which symptoms count as the same failure.
 """
 
 from __future__ import annotations
@@ -24,6 +24,11 @@ from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING, CHAOS, Plan
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.driver.scenario import Scenario
+from splitbrain.harness.failures.convert_sim_failure_to_real_cluster import (
+    convert_sim_faults_to_real_faults,
+    is_failure_reproduced,
+    node_error_signature,
+)
 from splitbrain.harness.failures.replay_scenario_loader import (
     UNKNOWN_VERSION,
     ReplaySource,
@@ -32,7 +37,6 @@ from splitbrain.harness.failures.replay_scenario_loader import (
     read_recorded_code_versions,
 )
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
-from splitbrain.harness.failures.sim_to_real import is_failure_reproduced, node_error_signature, convert_sim_faults_to_real_faults
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.catalog import parse_fault_type_from_name
 from splitbrain.harness.faults.crash import CRASH
@@ -42,7 +46,10 @@ from splitbrain.harness.reports.write_run_tables import write_tables
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.runner.run_result import RunResult, make_run_result, result_from_analysis
-from splitbrain.harness.runner.simulate_git_revision import is_build_from_other_git_revision, get_json_output_at_revision
+from splitbrain.harness.runner.simulate_git_revision import (
+    get_json_output_at_revision,
+    is_build_from_other_git_revision,
+)
 from splitbrain.harness.search.allowed_faults import uses_search_history
 from splitbrain.harness.sim.run import simulate
 from splitbrain.harness.util.program_name import PROGRAM

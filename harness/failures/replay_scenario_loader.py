@@ -12,8 +12,11 @@ from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.driver.scenario import Scenario, generate_scenario
-from splitbrain.harness.failures.adapt_scripted_faults import adapt_scripted_faults_for_replay, has_scripted_faults
-from splitbrain.harness.failures.portable_paths import rebase_plan_paths
+from splitbrain.harness.failures.prepare_scripted_faults_for_replay import (
+    adapt_scripted_faults_for_replay,
+    has_scripted_faults,
+)
+from splitbrain.harness.failures.rewrite_scenario_file_paths import rebase_plan_paths
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
 from splitbrain.harness.failures.validate_scenario import validate_scenario
 from splitbrain.harness.fault_phase import FaultPhase

@@ -12,8 +12,8 @@ from splitbrain.harness.adapters.catalog import BUILTIN, prepare_adapter
 from splitbrain.harness.adapters.randomized_settings import extract_option_names
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.adapt_plan_to_store import fit_plan_to_roles
-from splitbrain.harness.config.named_fault import build_fault_from_name
 from splitbrain.harness.config.node_counts import MAX_NODES, map_roles_to_counts
+from splitbrain.harness.config.parse_fault_from_name import build_fault_from_name
 from splitbrain.harness.config.plan import Plan, parse_cluster_type
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures.replay_scenario_loader import decode_json_file

@@ -19,27 +19,15 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from splitbrain.checker import rules
+from splitbrain.harness.analysis.classify_stale_reads_by_node_role import EXPLAINED_ROLES
 from splitbrain.harness.analysis.failure_signature import normalize_rule_name
 from splitbrain.harness.analysis.findings import Finding
-from splitbrain.harness.analysis.stale_read_roles import EXPLAINED_ROLES
 from splitbrain.harness.cluster import ClusterError, Fault
 from splitbrain.harness.driver.recorder import read_json_lines
 from splitbrain.harness.driver.scenario import Scenario
-from splitbrain.harness.failures.adapt_scripted_faults import (
-    disable_torn_writes,
-    generate_simpler_crash_faults,
-    has_scripted_faults,
-    is_scripted_fault,
-    split_maintenance_fault_by_action,
-)
+from splitbrain.harness.failures.convert_sim_failure_to_real_cluster import node_error_signature
 from splitbrain.harness.failures.fault_start_end_times import scheduled_end_time_ns, scheduled_start_time_ns
-from splitbrain.harness.failures.replay import replay_on_real_cluster
-from splitbrain.harness.failures.replay_scenario_loader import ReplaySource
-from splitbrain.harness.failures.scenario_metrics import FailureRate, scenario_digest, scenario_size
-from splitbrain.harness.failures.shrink_passes import replace_scenario_fields, restrict_scenario_to_nodes
-from splitbrain.harness.failures.shrink_sim import ShrinkBudgetExceeded, ShrinkEnd, ShrinkResult
-from splitbrain.harness.failures.sim_to_real import node_error_signature
-from splitbrain.harness.failures.suspect_faults import (
+from splitbrain.harness.failures.find_faults_that_caused_violation import (
     LOAD_BEFORE_FAULTS_NS,
     build_short_scenario,
     distance_to_fault_ns,
@@ -47,6 +35,18 @@ from splitbrain.harness.failures.suspect_faults import (
     select_primary_violation,
     violation_interval_ns,
 )
+from splitbrain.harness.failures.prepare_scripted_faults_for_replay import (
+    disable_torn_writes,
+    generate_simpler_crash_faults,
+    has_scripted_faults,
+    is_scripted_fault,
+    split_maintenance_fault_by_action,
+)
+from splitbrain.harness.failures.replay import replay_on_real_cluster
+from splitbrain.harness.failures.replay_scenario_loader import ReplaySource
+from splitbrain.harness.failures.scenario_size_and_failure_rate import FailureRate, scenario_digest, scenario_size
+from splitbrain.harness.failures.shrink_passes import replace_scenario_fields, restrict_scenario_to_nodes
+from splitbrain.harness.failures.shrink_sim import ShrinkBudgetExceeded, ShrinkEnd, ShrinkResult
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.bitrot import BIT_ROT
 from splitbrain.harness.faults.catalog import describe_fault

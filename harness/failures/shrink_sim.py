@@ -31,7 +31,12 @@ from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario
 from splitbrain.harness.failures import shrink_passes
 from splitbrain.harness.failures.failure_summary import simulate_with_events, summarize_scenario
-from splitbrain.harness.failures.scenario_metrics import FailureRate, ScenarioSize, scenario_digest, scenario_size
+from splitbrain.harness.failures.scenario_size_and_failure_rate import (
+    FailureRate,
+    ScenarioSize,
+    scenario_digest,
+    scenario_size,
+)
 from splitbrain.harness.failures.shrink_acceptance_rule import AcceptanceRule
 from splitbrain.harness.failures.shrink_passes import ScenarioEdit, prune_unused_scenario_data, replace_scenario_fields
 from splitbrain.harness.failures.validate_scenario import explain_unsurvivable_faults

@@ -18,7 +18,6 @@ from splitbrain.harness.adapters.builtin.resolve_node_builds import is_valid_bui
 from splitbrain.harness.adapters.catalog import BUILTIN
 from splitbrain.harness.adapters.validate_operation_results import ACCOUNTS
 from splitbrain.harness.cluster import Fault, FaultTime, Trigger
-from splitbrain.harness.config.custom_fault_names import may_be_custom_fault
 from splitbrain.harness.config.node_counts import MAX_NODES
 from splitbrain.harness.config.plan import (
     CHAOS,
@@ -29,6 +28,7 @@ from splitbrain.harness.config.plan import (
     register_user_workloads,
 )
 from splitbrain.harness.config.random_sim_faults import TRIGGER_EVENT_STRIDES
+from splitbrain.harness.config.validate_custom_fault_names import may_be_custom_fault
 from splitbrain.harness.disk.choose_file_to_damage import ANY_FILE
 from splitbrain.harness.disk.file_damage import DamageKind
 from splitbrain.harness.driver.loop_state import RECOVERY_PROBE_KEY

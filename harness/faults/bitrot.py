@@ -28,6 +28,7 @@ from splitbrain.harness.faults.damage_node_files import (
     damage_node_files,
     mark_files_durable,
 )
+from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle, wait_until_nodes_serve_again
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -38,7 +39,6 @@ from splitbrain.harness.faults.fault_type import (
 )
 from splitbrain.harness.faults.kill import heal_simulated_kill
 from splitbrain.harness.faults.power_cut import describe_power_loss
-from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle, wait_until_nodes_serve_again
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.sim.env.fault_injection_primitives import (
     SimulatedFault,

@@ -17,6 +17,7 @@ from typing import Any, TypeVar
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
+from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle, TargetsDownError
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -29,7 +30,6 @@ from splitbrain.harness.faults.fault_type import (
     shuffled_copy,
 )
 from splitbrain.harness.faults.format_fault_descriptions import format_as_ms, format_nodes
-from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle, TargetsDownError
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.process.faketime import (
     CLOCK_MONOTONIC,
@@ -110,7 +110,9 @@ class _RealClockSkew:
         """
         for node in self._nodes:
             if node.is_serving and node.pid not in self.node_by_skewed_pid:
-                self.node_by_skewed_pid.update(dict.fromkeys(call_on_each_process_clock(node, self._skew_process), node))
+                self.node_by_skewed_pid.update(
+                    dict.fromkeys(call_on_each_process_clock(node, self._skew_process), node)
+                )
         return bool(self.node_by_skewed_pid)
 
     def reverse_strobe(self) -> None:

@@ -7,15 +7,15 @@ from functools import partial
 
 import msgspec
 
-from splitbrain.harness.adapters.cluster_operator import ClusterOperator
+from splitbrain.harness.adapters.cluster_admin_actions import ClusterOperator
 from splitbrain.harness.cluster import Edge
-from splitbrain.harness.disk.crash_coverage import CrashCoverage
+from splitbrain.harness.disk.crash_point_coverage import CrashCoverage
 from splitbrain.harness.disk.disk_fault_interface import Disks
-from splitbrain.harness.net.interface import is_port_open
+from splitbrain.harness.net.network_fault_interface import is_port_open
 from splitbrain.harness.net.partitions import PartitionTracker
 from splitbrain.harness.nodes.cluster_node import ClusterNode, NodeProgram
 from splitbrain.harness.topology import NO_PORT, Topology
-from splitbrain.harness.util.condition_waiters import Waiters
+from splitbrain.harness.util.wait_for_condition import Waiters
 
 CONNECT_TIMEOUT_SECONDS = 0.2
 

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
+from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -20,8 +21,7 @@ from splitbrain.harness.faults.format_fault_descriptions import format_nodes
 from splitbrain.harness.faults.packet_impairment import get_network_with_packet_faults
 from splitbrain.harness.faults.partition import network_unsupported_reason
 from splitbrain.harness.faults.targets import select_links_of_target_nodes
-from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle
-from splitbrain.harness.net.interface import LossyNetwork
+from splitbrain.harness.net.network_fault_interface import LossyNetwork
 from splitbrain.harness.sim.env.fault_injection_primitives import (
     SimulatedFault,
     SimulatedFaultContext,

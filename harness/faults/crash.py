@@ -10,7 +10,7 @@ The chosen call is the "crash point". The kind of the fault says what happens th
 For example, the fault may make a node lag behind, and then kill it at a rename while it catches up. The situation and
 the call are saved, so that a replay crashes the node at the same point.
 
-- `harness/disk/crash_coverage.py` chooses the situation and the call.
+- `harness/disk/crash_point_coverage.py` chooses the situation and the call.
 - `prepare_node_for_crash.py` sets up the situation.
 - `crash_at_syscall.py` stops the node at the call.
 
@@ -25,7 +25,7 @@ from functools import partial
 from random import Random
 
 from splitbrain.harness.cluster import Fault
-from splitbrain.harness.disk.crash_coverage import (
+from splitbrain.harness.disk.crash_point_coverage import (
     RESTART_PHASES,
     WRITE_CALL,
     CrashChoice,
@@ -35,7 +35,12 @@ from splitbrain.harness.disk.crash_coverage import (
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
 from splitbrain.harness.faults.crash_at_syscall import CRASH_METHODS, TRAP_MECHANISM, CrashSeries
-from splitbrain.harness.faults.describe_crash import parse_crashes_from_fault_parameters, encode_crashes_as_fault_parameters, format_crash_label
+from splitbrain.harness.faults.describe_crash import (
+    encode_crashes_as_fault_parameters,
+    format_crash_label,
+    parse_crashes_from_fault_parameters,
+)
+from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle, wait_until_nodes_serve_again
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -52,7 +57,6 @@ from splitbrain.harness.faults.power_cut import (
     sample_seed_for_surviving_writes,
 )
 from splitbrain.harness.faults.prepare_node_for_crash import CrashScript, list_node_states_to_crash_in
-from splitbrain.harness.faults.track_inject_and_heal import FaultLifecycle, wait_until_nodes_serve_again
 from splitbrain.harness.faults.validate_crash_parameters import validate_crash_parameters
 
 # Each kind of crash is used only if the user allows these fault types. For example, `crash:error` fails a disk call and
@@ -154,7 +158,9 @@ def _report_first_start_crash(lifecycle: FaultLifecycle, ctx: FaultContext, targ
     if point is None or point not in crashed_at:
         lifecycle.report_phase(FaultPhase.NOT_REACHED, reason=NO_CRASH_POINT)
         return
-    lifecycle.resolved["parameters"] = encode_crashes_as_fault_parameters(parse_crashes_from_fault_parameters(lifecycle.fault.parameters))
+    lifecycle.resolved["parameters"] = encode_crashes_as_fault_parameters(
+        parse_crashes_from_fault_parameters(lifecycle.fault.parameters)
+    )
     lifecycle.report_phase(FaultPhase.TOOK_EFFECT, point=point, note="before the load began")
     wait_until_nodes_serve_again(lifecycle, [ctx.nodes[node] for node in targets.nodes])
 

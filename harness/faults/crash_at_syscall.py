@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from splitbrain.harness.disk.crash_coverage import (
+from splitbrain.harness.disk.crash_point_coverage import (
     RESTART_PHASES,
     CrashAttempt,
     CrashChoice,
@@ -18,14 +18,18 @@ from splitbrain.harness.disk.crash_coverage import (
 from splitbrain.harness.disk.disk_fault_interface import TrapMode, TrapSpec, TrapState
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext
-from splitbrain.harness.faults.describe_crash import Crash, parse_crashes_from_fault_parameters, encode_crashes_as_fault_parameters
+from splitbrain.harness.faults.describe_crash import (
+    Crash,
+    encode_crashes_as_fault_parameters,
+    parse_crashes_from_fault_parameters,
+)
+from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.faults.kill import SIGKILL_EXIT_STATUS
 from splitbrain.harness.faults.prepare_node_for_crash import (
     MANY_UPDATES_TIMEOUT_SECONDS,
     STEP_TIMEOUT_SECONDS,
     CrashScript,
 )
-from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle
 
 CRASH_METHODS = {
     "kill": {"kill before": TrapMode.BEFORE, "kill after": TrapMode.AFTER},
@@ -69,7 +73,9 @@ QUIET_PERIOD_SECONDS = 2.0
 FIRST_POINT_TIMEOUT_SECONDS = 5.0
 
 
-def build_syscall_breakpoint_for_crash(choice: CrashChoice, kind: str, startup: frozenset[str] = frozenset()) -> TrapSpec:
+def build_syscall_breakpoint_for_crash(
+    choice: CrashChoice, kind: str, startup: frozenset[str] = frozenset()
+) -> TrapSpec:
     """Returns a breakpoint (trap) that stops a node at the file system calls chosen for its crash.
 
     The breakpoint ignores the calls in `startup` until the node accepts connections. This keeps a crash that is meant
@@ -300,7 +306,10 @@ class CrashSeries:
         A `stall` only keeps the node blocked for a while. All other kinds kill the node.
         """
         self.crashes.append(crash)
-        self._lifecycle.resolved["parameters"] = {**encode_crashes_as_fault_parameters(self.crashes), "crashes": len(self.crashes)}
+        self._lifecycle.resolved["parameters"] = {
+            **encode_crashes_as_fault_parameters(self.crashes),
+            "crashes": len(self.crashes),
+        }
         evidence: Evidence = {}
         if self._kind == "stall":
             self._script.sleep(STALL_DURATION_SECONDS)

@@ -21,6 +21,7 @@ from splitbrain.harness.adapters.loader import AdapterError, AdapterProgrammingE
 from splitbrain.harness.cluster import ClusterError, Fault
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
+from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle, wait_until_nodes_serve_again
 from splitbrain.harness.faults.fault_type import (
     VARIANT_PARAMETER,
     FaultTimeRanges,
@@ -32,7 +33,6 @@ from splitbrain.harness.faults.fault_type import (
 )
 from splitbrain.harness.faults.format_fault_descriptions import format_nodes
 from splitbrain.harness.faults.targets import ROLE_PARAMETER
-from splitbrain.harness.faults.track_inject_and_heal import FaultLifecycle, wait_until_nodes_serve_again
 from splitbrain.harness.util.units import MILLISECOND
 
 CUSTOM_FAULT_NAME_PATTERN = re.compile(r"[a-z][a-z0-9_-]*")

@@ -31,14 +31,14 @@ from splitbrain.harness.disk.data_folder_copy import DataFolderCopy, list_regula
 from splitbrain.harness.disk.file_damage import DamageKind, FileDamage
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
-from splitbrain.harness.faults.kill import SIGKILL_EXIT_STATUS
-from splitbrain.harness.faults.limit_data_loss import ONLY_ONE_DAMAGED_NODE, select_node_to_lose_data
-from splitbrain.harness.faults.track_inject_and_heal import (
+from splitbrain.harness.faults.fault_lifecycle import (
     ALL_TARGETS_DOWN,
     Evidence,
     FaultLifecycle,
     wait_until_nodes_serve_again,
 )
+from splitbrain.harness.faults.kill import SIGKILL_EXIT_STATUS
+from splitbrain.harness.faults.limit_data_loss_to_one_node import ONLY_ONE_DAMAGED_NODE, select_node_to_lose_data
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.units import MILLISECOND, SECOND

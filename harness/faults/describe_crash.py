@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.disk.crash_coverage import NodePhase, parse_fault_kind_from_crash_method
+from splitbrain.harness.disk.crash_point_coverage import NodePhase, parse_fault_kind_from_crash_method
 from splitbrain.harness.util.thread_safe_structs import make_struct_decoding_thread_safe
 
 
@@ -79,7 +79,9 @@ def describe_crashes(node: str, parameters: Mapping[str, Any]) -> str | None:
 
 def format_crash_label(parameters: Mapping[str, Any]) -> str | None:
     """Returns a label for progress lines and the timeline, such as "kill before `create snap/*.snap` (catch-up)"."""
-    labels = [f"{crash.method} `{crash.point}` ({crash.phase})" for crash in parse_crashes_from_fault_parameters(parameters)]
+    labels = [
+        f"{crash.method} `{crash.point}` ({crash.phase})" for crash in parse_crashes_from_fault_parameters(parameters)
+    ]
     return ", then ".join(labels) or None
 
 

@@ -18,6 +18,13 @@ from splitbrain.harness.cluster import Fault
 from splitbrain.harness.disk.disk_fault_interface import SyncFault
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
+from splitbrain.harness.faults.fault_lifecycle import (
+    NO_FSYNC_CALLED,
+    Evidence,
+    FaultLifecycle,
+    TargetsDownError,
+    wait_until_nodes_serve_again,
+)
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -29,13 +36,6 @@ from splitbrain.harness.faults.fault_type import (
 )
 from splitbrain.harness.faults.format_fault_descriptions import format_nodes
 from splitbrain.harness.faults.power_cut import check_node_files_readable, mark_all_data_durable
-from splitbrain.harness.faults.track_inject_and_heal import (
-    NO_FSYNC_CALLED,
-    Evidence,
-    FaultLifecycle,
-    TargetsDownError,
-    wait_until_nodes_serve_again,
-)
 from splitbrain.harness.sim.env.fault_injection_primitives import SimulatedFault, SimulatedFaultContext, launch_node
 
 ERRNO_BY_KIND = {"full": errno.ENOSPC, "failing-sync": errno.EIO}

@@ -13,6 +13,7 @@ from random import Random
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
+from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle, wait_until_nodes_serve_again
 from splitbrain.harness.faults.fault_type import (
     ChoiceParameter,
     FaultTimeRanges,
@@ -24,7 +25,6 @@ from splitbrain.harness.faults.fault_type import (
     SimulatedImplementation,
 )
 from splitbrain.harness.faults.format_fault_descriptions import format_nodes
-from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle, wait_until_nodes_serve_again
 from splitbrain.harness.sim.env.admin_requests import is_leader, request_leadership_transfer, request_snapshot
 from splitbrain.harness.sim.env.fault_injection_primitives import SimulatedFault, SimulatedFaultContext, launch_node
 from splitbrain.harness.sim.env.host import SimulatedFailpoint

@@ -13,7 +13,7 @@ import msgspec
 
 from splitbrain.harness.cluster import Edge, Fault
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
-from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle
+from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.sim.env.fault_injection_primitives import SimulatedFault, SimulatedFaultContext
 

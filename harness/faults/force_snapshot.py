@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from splitbrain.harness.adapters.cluster_operator import OPERATOR_TIMEOUT_SECONDS
+from splitbrain.harness.adapters.cluster_admin_actions import OPERATOR_TIMEOUT_SECONDS
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
+from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -20,7 +21,6 @@ from splitbrain.harness.faults.fault_type import (
     format_kind_and_targets,
 )
 from splitbrain.harness.faults.format_fault_descriptions import choose_is_or_are_by_count, format_nodes
-from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle
 from splitbrain.harness.sim.env.admin_requests import latest_snapshot_index, request_snapshot
 from splitbrain.harness.sim.env.fault_injection_primitives import SimulatedFault, SimulatedFaultContext
 

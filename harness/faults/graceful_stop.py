@@ -15,6 +15,7 @@ from collections.abc import Mapping, Sequence
 
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
+from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle, TargetsDownError
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -31,7 +32,6 @@ from splitbrain.harness.faults.kill import (
     heal_simulated_kill,
     inject_simulated_kill,
 )
-from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle, TargetsDownError
 from splitbrain.harness.nodes.cluster_node import CRASH_SIGNALS, ClusterNode
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.harness.util.threads import map_in_threads

@@ -18,6 +18,7 @@ from random import Random
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
+from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle, TargetsDownError
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -33,7 +34,6 @@ from splitbrain.harness.faults.format_fault_descriptions import (
     describe_crash_within_raft_step,
     format_nodes,
 )
-from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle, TargetsDownError
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.sim.env.fault_injection_primitives import (
     SimulatedFault,

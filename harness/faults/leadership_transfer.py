@@ -6,10 +6,11 @@ from collections.abc import Mapping, Sequence
 from random import Random
 from typing import Any
 
-from splitbrain.harness.adapters.cluster_operator import OPERATOR_TIMEOUT_SECONDS
+from splitbrain.harness.adapters.cluster_admin_actions import OPERATOR_TIMEOUT_SECONDS
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
+from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -19,7 +20,6 @@ from splitbrain.harness.faults.fault_type import (
     SimulatedImplementation,
 )
 from splitbrain.harness.faults.format_fault_descriptions import choose_is_or_are_by_count, format_nodes
-from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle
 from splitbrain.harness.sim.env.admin_requests import is_leader, request_leadership_transfer
 from splitbrain.harness.sim.env.fault_injection_primitives import SimulatedFault, SimulatedFaultContext
 

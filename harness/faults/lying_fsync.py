@@ -6,9 +6,9 @@ such a run must end in a violation, which proves that the checks can detect one.
 
 from __future__ import annotations
 
+from splitbrain.harness.faults.fault_lifecycle import Evidence
 from splitbrain.harness.faults.fault_type import FaultType, SimulatedImplementation
 from splitbrain.harness.faults.slow_fsync import count_syncs_during_fault
-from splitbrain.harness.faults.track_inject_and_heal import Evidence
 from splitbrain.harness.sim.env.fault_injection_primitives import SimulatedFault, SimulatedFaultContext
 
 FAULT_NAME = "lie"

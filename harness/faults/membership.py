@@ -16,7 +16,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.adapters.cluster_operator import (
+from splitbrain.harness.adapters.cluster_admin_actions import (
     OPERATOR_POLL_SECONDS,
     OPERATOR_TIMEOUT_SECONDS,
     ClusterOperator,
@@ -24,6 +24,7 @@ from splitbrain.harness.adapters.cluster_operator import (
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
+from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -35,7 +36,6 @@ from splitbrain.harness.faults.fault_type import (
     shuffled_copy,
 )
 from splitbrain.harness.faults.format_fault_descriptions import choose_is_or_are_by_count, format_nodes
-from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle
 from splitbrain.harness.sim.env.admin_requests import (
     ADMIN_RETRY_INTERVAL_NS,
     is_leader,

@@ -12,6 +12,7 @@ from random import Random
 
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
+from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -28,8 +29,7 @@ from splitbrain.harness.faults.packet_impairment import (
 )
 from splitbrain.harness.faults.partition import network_unsupported_reason, select_initially_reachable_pairs
 from splitbrain.harness.faults.targets import select_links_of_target_nodes
-from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle
-from splitbrain.harness.net.interface import AddressPair
+from splitbrain.harness.net.network_fault_interface import AddressPair
 from splitbrain.harness.net.partitions import PROBE_TIMEOUT_SECONDS, PartitionTracker
 
 DELAY_KINDS = ("slow-leader", "slow-one", "slow-all")

@@ -12,6 +12,12 @@ from typing import Any
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
+from splitbrain.harness.faults.fault_lifecycle import (
+    Evidence,
+    FaultLifecycle,
+    TargetsDownError,
+    wait_until_nodes_serve_again,
+)
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -22,12 +28,6 @@ from splitbrain.harness.faults.fault_type import (
 )
 from splitbrain.harness.faults.format_fault_descriptions import format_nodes
 from splitbrain.harness.faults.kill import heal_simulated_kill, inject_simulated_kill
-from splitbrain.harness.faults.track_inject_and_heal import (
-    Evidence,
-    FaultLifecycle,
-    TargetsDownError,
-    wait_until_nodes_serve_again,
-)
 from splitbrain.harness.nodes.cluster_node import EXIT_TIMEOUT_SECONDS, ClusterNode
 from splitbrain.harness.process.memory_limits import (
     MemoryLimits,

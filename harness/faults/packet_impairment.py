@@ -25,6 +25,7 @@ import msgspec
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
+from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -36,8 +37,7 @@ from splitbrain.harness.faults.fault_type import (
 )
 from splitbrain.harness.faults.partition import network_unsupported_reason, select_initially_reachable_pairs
 from splitbrain.harness.faults.targets import select_links_of_target_nodes
-from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle
-from splitbrain.harness.net.interface import (
+from splitbrain.harness.net.network_fault_interface import (
     PROBE_BURST_INTERVAL_SECONDS,
     AddressPair,
     Impairment,

@@ -30,6 +30,7 @@ from typing import Any
 from splitbrain.harness.cluster import Edge, Fault
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
+from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.faults.fault_type import (
     ChoiceParameter,
     FaultTimeRanges,
@@ -44,8 +45,7 @@ from splitbrain.harness.faults.fault_type import (
 )
 from splitbrain.harness.faults.format_fault_descriptions import choose_is_or_are_by_count
 from splitbrain.harness.faults.targets import list_links_between_node_groups, resolve_targets
-from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle
-from splitbrain.harness.net.interface import AddressPair
+from splitbrain.harness.net.network_fault_interface import AddressPair
 from splitbrain.harness.net.partitions import PartitionTracker
 from splitbrain.harness.sim.env.fault_injection_primitives import SimulatedFault, SimulatedFaultContext
 from splitbrain.harness.sim.env.network import SimulatedLink

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
+from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle, TargetsDownError
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -15,7 +16,6 @@ from splitbrain.harness.faults.fault_type import (
     pick_random_fault_target,
 )
 from splitbrain.harness.faults.format_fault_descriptions import choose_is_or_are_by_count, format_nodes
-from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle, TargetsDownError
 from splitbrain.harness.sim.env.fault_injection_primitives import SimulatedFault, SimulatedFaultContext
 from splitbrain.harness.sim.env.host import resume_host
 from splitbrain.harness.util.text import join_with_and

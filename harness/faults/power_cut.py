@@ -23,6 +23,7 @@ import msgspec
 from splitbrain.harness.cluster import ClusterError, Fault, Trigger
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
+from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -40,7 +41,6 @@ from splitbrain.harness.faults.kill import (
     inject_simulated_kill,
     kill_and_restart_nodes,
 )
-from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle
 from splitbrain.harness.util.threads import map_in_threads
 from splitbrain.harness.util.units import SECOND
 

@@ -15,10 +15,10 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 
-from splitbrain.harness.disk.crash_coverage import NodePhase
+from splitbrain.harness.disk.crash_point_coverage import NodePhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext
+from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle
 from splitbrain.harness.faults.kill import await_exit_of_killed_nodes, kill_nodes_and_report_step
-from splitbrain.harness.faults.track_inject_and_heal import FaultLifecycle
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.util.threads import map_in_threads
 

@@ -6,9 +6,10 @@ section 4.2 of the Raft thesis, and docs/node.md). So this fault wipes a disk on
 
 from __future__ import annotations
 
-from splitbrain.harness.adapters.cluster_operator import OPERATOR_TIMEOUT_SECONDS
+from splitbrain.harness.adapters.cluster_admin_actions import OPERATOR_TIMEOUT_SECONDS
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
+from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -18,7 +19,7 @@ from splitbrain.harness.faults.fault_type import (
     format_kind_and_targets,
 )
 from splitbrain.harness.faults.format_fault_descriptions import format_nodes
-from splitbrain.harness.faults.limit_data_loss import ONLY_ONE_DAMAGED_NODE, select_node_to_lose_data
+from splitbrain.harness.faults.limit_data_loss_to_one_node import ONLY_ONE_DAMAGED_NODE, select_node_to_lose_data
 from splitbrain.harness.faults.membership import (
     ANY_CONFIGURATION_INDEX,
     MEMBERSHIP_CONTRACT,
@@ -26,7 +27,6 @@ from splitbrain.harness.faults.membership import (
     lock_membership_and_restore_on_exit,
     membership_unsupported_reason,
 )
-from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle
 from splitbrain.harness.nodes.cluster_node import JOINING_NODE, ClusterNode
 from splitbrain.harness.sim.env.admin_requests import (
     ADMIN_RETRY_INTERVAL_NS,

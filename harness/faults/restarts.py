@@ -16,6 +16,12 @@ from typing import Any
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
+from splitbrain.harness.faults.fault_lifecycle import (
+    Evidence,
+    FaultLifecycle,
+    TargetsDownError,
+    wait_until_nodes_serve_again,
+)
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -25,12 +31,6 @@ from splitbrain.harness.faults.fault_type import (
     SimulatedImplementation,
 )
 from splitbrain.harness.faults.format_fault_descriptions import format_nodes
-from splitbrain.harness.faults.track_inject_and_heal import (
-    Evidence,
-    FaultLifecycle,
-    TargetsDownError,
-    wait_until_nodes_serve_again,
-)
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.sim.env.admin_requests import is_leader
 from splitbrain.harness.sim.env.fault_injection_primitives import (

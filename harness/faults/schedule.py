@@ -24,7 +24,6 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.cluster import Fault, FaultTime
-from splitbrain.harness.faults.aimed_policy import choose_schedule_policy
 from splitbrain.harness.faults.catalog import (
     NODE_KILLING_TYPES,
     SCHEDULABLE_TYPES,
@@ -32,6 +31,7 @@ from splitbrain.harness.faults.catalog import (
 )
 from splitbrain.harness.faults.fault_type import SchedulePolicy, shuffled_copy
 from splitbrain.harness.faults.schedule_for_roles import generate_alternating_faults
+from splitbrain.harness.faults.schedule_targeted_faults import choose_schedule_policy
 from splitbrain.harness.topology import Topology
 from splitbrain.harness.util.units import SECOND
 

@@ -10,6 +10,7 @@ from random import Random
 from splitbrain.harness.disk.disk_fault_interface import SyncFault
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
+from splitbrain.harness.faults.fault_lifecycle import NO_FSYNC_CALLED, Evidence, FaultLifecycle
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -21,7 +22,6 @@ from splitbrain.harness.faults.fault_type import (
     pick_random_fault_target,
 )
 from splitbrain.harness.faults.format_fault_descriptions import format_as_ms, format_nodes
-from splitbrain.harness.faults.track_inject_and_heal import NO_FSYNC_CALLED, Evidence, FaultLifecycle
 from splitbrain.harness.sim.env.fault_injection_primitives import SimulatedFault, SimulatedFaultContext
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 

@@ -10,6 +10,7 @@ from random import Random
 
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
+from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle, wait_until_nodes_serve_again
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -21,7 +22,6 @@ from splitbrain.harness.faults.fault_type import (
     pick_random_fault_target,
 )
 from splitbrain.harness.faults.format_fault_descriptions import format_as_ms, format_nodes
-from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle, wait_until_nodes_serve_again
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.sim.env.fault_injection_primitives import SimulatedFault, SimulatedFaultContext
 from splitbrain.harness.util.threads import map_in_threads

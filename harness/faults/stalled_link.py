@@ -10,6 +10,7 @@ from functools import partial
 
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
+from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -30,8 +31,7 @@ from splitbrain.harness.faults.partition import (
     select_initially_reachable_pairs,
 )
 from splitbrain.harness.faults.targets import select_links_of_target_nodes
-from splitbrain.harness.faults.track_inject_and_heal import Evidence, FaultLifecycle
-from splitbrain.harness.net.interface import AddressPair, LossyNetwork, Network
+from splitbrain.harness.net.network_fault_interface import AddressPair, LossyNetwork, Network
 from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.text import join_with_and
 

@@ -11,10 +11,11 @@ from __future__ import annotations
 from functools import partial
 from random import Random
 
-from splitbrain.harness.adapters.cluster_operator import MAINTENANCE_TIMEOUT_SECONDS
+from splitbrain.harness.adapters.cluster_admin_actions import MAINTENANCE_TIMEOUT_SECONDS
 from splitbrain.harness.cluster import ClusterError, Fault
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
+from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle, wait_until_nodes_serve_again
 from splitbrain.harness.faults.fault_type import (
     FaultTimeRanges,
     FaultType,
@@ -24,7 +25,6 @@ from splitbrain.harness.faults.fault_type import (
 )
 from splitbrain.harness.faults.force_snapshot import SNAPSHOT
 from splitbrain.harness.faults.format_fault_descriptions import format_nodes
-from splitbrain.harness.faults.track_inject_and_heal import FaultLifecycle, wait_until_nodes_serve_again
 from splitbrain.harness.util.threads import map_in_threads
 
 TARGET_BY_KIND = {"leader": "leader", "follower": "followers", "all": "all"}

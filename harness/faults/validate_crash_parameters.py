@@ -6,7 +6,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from splitbrain.harness.cluster import ClusterError, Fault
-from splitbrain.harness.disk.crash_coverage import CALL_KINDS, KILLING_FAULT_KINDS, NodePhase, syscall_of_crash_point
+from splitbrain.harness.disk.crash_point_coverage import (
+    CALL_KINDS,
+    KILLING_FAULT_KINDS,
+    NodePhase,
+    syscall_of_crash_point,
+)
 from splitbrain.harness.faults.crash_at_syscall import CRASH_METHODS
 
 # These parameters locate a crash: what the node is doing, how it is crashed, and at which system call.

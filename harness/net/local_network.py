@@ -15,7 +15,7 @@ from concurrent.futures import Future
 from pathlib import Path
 from typing import IO, ClassVar
 
-from splitbrain.harness.net.interface import Network
+from splitbrain.harness.net.network_fault_interface import Network
 from splitbrain.harness.net.network_rpc_client import RemoteNetwork
 from splitbrain.harness.process.rpc_client import DaemonProcess
 from splitbrain.harness.process.rpc_server import RpcCall

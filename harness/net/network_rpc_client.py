@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Any, cast
 
-from splitbrain.harness.net.interface import AddressPair, Impairment, ProbeArrival
+from splitbrain.harness.net.network_fault_interface import AddressPair, Impairment, ProbeArrival
 from splitbrain.harness.process.rpc_client import RpcClient
 
 

@@ -9,7 +9,7 @@ from contextlib import suppress
 from itertools import permutations
 
 from splitbrain.harness.cluster import Edge
-from splitbrain.harness.net.interface import AddressPair, Network
+from splitbrain.harness.net.network_fault_interface import AddressPair, Network
 from splitbrain.harness.util.errors import HostError
 
 PROBE_TIMEOUT_SECONDS = 0.25

@@ -17,9 +17,9 @@ from enum import StrEnum
 
 import msgspec
 
-from splitbrain.harness.disk.crash_coverage import PointSummary
+from splitbrain.harness.disk.crash_point_coverage import PointSummary
 from splitbrain.harness.search.fault_coverage import SearchCoverage
-from splitbrain.harness.search.search_history import SearchTotals
+from splitbrain.harness.search.tried_fault_counts import SearchTotals
 
 
 class TileState(StrEnum):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from splitbrain.harness.disk.crash_coverage import PointSummary
+from splitbrain.harness.disk.crash_point_coverage import PointSummary
 from splitbrain.harness.reports.fault_coverage_grid import (
     CoverageMap,
     SearchDepth,

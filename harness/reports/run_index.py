@@ -26,8 +26,8 @@ from splitbrain.harness.reports.templates import render_html_page
 from splitbrain.harness.util.files import (
     JSON_DECODE_ERRORS,
     JSON_READ_ERRORS,
-    lock_folder,
     format_path_as_text,
+    lock_folder,
     temporary_path_for,
     write_atomically,
 )

@@ -12,12 +12,12 @@ from typing import Annotated, Any, TypeVar
 
 import msgspec
 
-from splitbrain.harness.adapters.responding_node import RESPONDERS_FILE, Responder
+from splitbrain.harness.adapters.identify_responding_node import RESPONDERS_FILE, Responder
 from splitbrain.harness.analysis.client_errors import ClientError
+from splitbrain.harness.analysis.fault_counts_per_node_role import FaultsByRole
 from splitbrain.harness.analysis.findings import Finding, sort_root_causes_first
 from splitbrain.harness.analysis.legacy_results import load_stored_findings, parse_legacy_failure_messages
-from splitbrain.harness.analysis.role_coverage import FaultsByRole
-from splitbrain.harness.disk.crash_coverage import PointSummary
+from splitbrain.harness.disk.crash_point_coverage import PointSummary
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.nodes.timestamp_log_lines import LOG_TIMES_START_EVENT
 from splitbrain.harness.outcome import Check, Outcome

@@ -21,6 +21,7 @@ from splitbrain.harness.analysis.client_errors import select_client_errors_to_sh
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.charts import build_charts, load_vega_bundle
 from splitbrain.harness.reports.counterexample import build_counterexample_table_rows, describe_violation_context
+from splitbrain.harness.reports.faults_per_node_role_table import build_role_table
 from splitbrain.harness.reports.log_excerpts import read_log_tail, select_violation_log_lines
 from splitbrain.harness.reports.message_diagram import build_sequence_diagram_steps, select_diagram_messages
 from splitbrain.harness.reports.outcome_explanation import (
@@ -31,7 +32,6 @@ from splitbrain.harness.reports.outcome_explanation import (
 )
 from splitbrain.harness.reports.performance_summary import summarize_performance
 from splitbrain.harness.reports.porcupine_export import build_porcupine_visualization
-from splitbrain.harness.reports.role_table import build_role_table
 from splitbrain.harness.reports.run_loader import RunFiles, read_run
 from splitbrain.harness.reports.templates import (
     compress_for_embedding_in_html,

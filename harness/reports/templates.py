@@ -23,7 +23,7 @@ from splitbrain.harness.reports.fault_coverage_text import (
     format_duration,
     list_faults_preceding_violations,
 )
-from splitbrain.harness.reports.format_faults import format_observed_fault_effects, format_fault_targets
+from splitbrain.harness.reports.format_faults import format_fault_targets, format_observed_fault_effects
 from splitbrain.harness.reports.format_operations import abbreviate_value
 from splitbrain.harness.util.text import escape_markdown, format_count, format_markdown_code
 from splitbrain.harness.util.units import MILLISECOND, SECOND

@@ -151,9 +151,13 @@ def build_timeline_data(
     candidates = core if core_only else run.operations
     if focus:
         on_violated_key = _filter_by_key(candidates, violated_key)
-        operations, window = select_operations_near_time(focus.start_ns, candidates, core, on_violated_key, max_operations)
+        operations, window = select_operations_near_time(
+            focus.start_ns, candidates, core, on_violated_key, max_operations
+        )
     else:
-        operations, window = select_operations_near_time(broken.at_ns if broken else 0, candidates, [], [], max_operations)
+        operations, window = select_operations_near_time(
+            broken.at_ns if broken else 0, candidates, [], [], max_operations
+        )
     columns, keys, tooltips = _build_operation_columns(operations, core_indices)
     omitted_of_key = len(_filter_by_key(candidates, violated_key)) - len(_filter_by_key(operations, violated_key))
     return TimelineData(

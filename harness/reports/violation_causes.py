@@ -10,7 +10,10 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from splitbrain.checker import rules
-from splitbrain.harness.analysis.stale_read_roles import CATCH_UP_AFTER_RESTART_NS, was_elected_during_operation
+from splitbrain.harness.analysis.classify_stale_reads_by_node_role import (
+    CATCH_UP_AFTER_RESTART_NS,
+    was_elected_during_operation,
+)
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.describe_crash import describe_crashes
 from splitbrain.harness.outcome import Check
@@ -23,6 +26,10 @@ from splitbrain.harness.reports.counterexample import (
 from splitbrain.harness.reports.explain_compound_faults import explain_compound_fault
 from splitbrain.harness.reports.explain_custom_faults import explain_custom_fault
 from splitbrain.harness.reports.explain_watch_violation import explain_watch_violation, is_watch_violation
+from splitbrain.harness.reports.find_faults_on_dependencies import (
+    find_fault_that_took_backend_down,
+    list_unreachable_required_peers,
+)
 from splitbrain.harness.reports.format_operations import format_request, format_result
 from splitbrain.harness.reports.history_and_fault_records import RecordedOperation
 from splitbrain.harness.reports.leader_history import (
@@ -39,7 +46,6 @@ from splitbrain.harness.reports.log_excerpts import (
     select_violation_log_lines,
 )
 from splitbrain.harness.reports.node_outages import NODE_DOWN_FAMILIES, list_downtimes, list_pauses
-from splitbrain.harness.reports.role_dependencies import find_fault_that_took_backend_down, list_unreachable_required_peers
 from splitbrain.harness.reports.run_loader import RunFiles, list_elections
 from splitbrain.harness.util.text import join_with_and
 from splitbrain.harness.util.units import MILLISECOND, SECOND
@@ -256,7 +262,9 @@ def _explain_disruptions_during(run: RunFiles, operation: RecordedOperation) -> 
     """Yields the reasons why a node should not have completed an operation: it was partitioned, paused or deposed."""
     node, start_ns, end_ns = operation.node, operation.start_ns, operation.last_event_ns
     verb = _choose_response_verb(operation)
-    if unreachable_peers := list_unreachable_required_peers(run, node, _find_peers_unreachable_throughout(run, operation)):
+    if unreachable_peers := list_unreachable_required_peers(
+        run, node, _find_peers_unreachable_throughout(run, operation)
+    ):
         response = verb if operation.is_read else f"{verb} {_name_operation(operation)}"
         yield f"{node} was cut off from {join_with_and(unreachable_peers)}, and still {response}."
     ending = f"in the middle of {_name_operation(operation)}, and then {verb} it."

@@ -22,15 +22,15 @@ from splitbrain.harness.analysis.scan_node_logs import record_node_log_positions
 from splitbrain.harness.cluster import Cluster, ClusterError, UnsupportedFault
 from splitbrain.harness.clusters.compose_cluster import open_compose_cluster
 from splitbrain.harness.clusters.crash_during_first_boot import FirstStart, plan_crash_during_first_boot
+from splitbrain.harness.clusters.detect_vm_shared_folders import format_shared_folder_warning
 from splitbrain.harness.clusters.docker_cluster import open_docker_cluster
 from splitbrain.harness.clusters.external_cluster import open_external_cluster
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
 from splitbrain.harness.clusters.real_cluster import RealCluster
-from splitbrain.harness.clusters.shared_folders import format_shared_folder_warning
 from splitbrain.harness.config.check_open_file_limit import require_file_descriptors
 from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING, CHAOS, COMPARISON_SIDES, Plan
 from splitbrain.harness.config.user_workloads import locate_error_in_files
-from splitbrain.harness.disk.crash_coverage import CoverageRecord
+from splitbrain.harness.disk.crash_point_coverage import CoverageRecord
 from splitbrain.harness.driver.loop import create_run_loop_state, run_loop
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.driver.recorder import FolderRecording
@@ -39,7 +39,7 @@ from splitbrain.harness.driver.streaming_check import StreamingChecks
 from splitbrain.harness.run_dir import RunFolder
 from splitbrain.harness.search.allowed_faults import allowed_fault_kinds
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
-from splitbrain.harness.search.search_history import SearchHistory
+from splitbrain.harness.search.tried_fault_counts import SearchHistory
 from splitbrain.harness.sim.cluster import SimulatedCluster
 from splitbrain.harness.sim.cluster_factory import collect_raft_logs, open_simulated_cluster
 from splitbrain.harness.sim.run import drive_simulated_run

@@ -22,7 +22,7 @@ from splitbrain.harness.config.node_counts import map_roles_to_counts
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.rerun_command import format_run_command
-from splitbrain.harness.disk.crash_coverage import CoverageRecord, summarize_crash_points
+from splitbrain.harness.disk.crash_point_coverage import CoverageRecord, summarize_crash_points
 from splitbrain.harness.driver.recorder import load_history_into_run_log
 from splitbrain.harness.driver.scenario import Scenario, default_simulator_parameters, generate_scenario
 from splitbrain.harness.outcome import Check, Outcome
@@ -35,11 +35,11 @@ from splitbrain.harness.runner.simulate_git_revision import (
     run_plan_with_git_revision,
 )
 from splitbrain.harness.runner.write_results import write_results
-from splitbrain.harness.search import search_history_file
+from splitbrain.harness.search import tried_fault_counts_file
 from splitbrain.harness.search.allowed_faults import uses_search_history
 from splitbrain.harness.search.extract_tried_faults import summarize_faults_tried_in_run
 from splitbrain.harness.search.fault_coverage import SearchCoverage, summarize_fault_coverage
-from splitbrain.harness.search.search_history import SearchHistory
+from splitbrain.harness.search.tried_fault_counts import SearchHistory
 from splitbrain.harness.sim.env.environment_parameters import Conditions
 from splitbrain.harness.topology import generate_node_names
 from splitbrain.harness.util.errors import UsageError
@@ -81,7 +81,7 @@ def run_plan(
         plan = fit_plan_to_adapter(plan, adapter.capabilities, progress.print_message)
     search_history = None
     if use_search_memory and uses_search_history(plan):
-        search_history = search_history_file.load_tried_fault_counts(plan)
+        search_history = tried_fault_counts_file.load_tried_fault_counts(plan)
     scenario = generate_scenario(plan, search_history)
     for warning in plan_warnings(plan, scenario.faults):
         progress.print_message(warning)
@@ -204,8 +204,8 @@ def _add_run_to_search(
     """
     record = summarize_faults_tried_in_run(log, analysis, fingerprint_tested_store(metadata))
     try:
-        folder.write_json(search_history_file.RUN_RECORD_FILE, record)
-        search_history = search_history_file.add_run_to_search_history(log.plan, record)
+        folder.write_json(tried_fault_counts_file.RUN_RECORD_FILE, record)
+        search_history = tried_fault_counts_file.add_run_to_search_history(log.plan, record)
     except (OSError, ClusterError) as error:
         progress.print_message(f"later runs will not know what this run has tried: {error}")
         search_history.add_run(record)

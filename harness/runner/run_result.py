@@ -12,12 +12,16 @@ import msgspec
 
 from splitbrain.harness.analysis.analyze import RunAnalysis
 from splitbrain.harness.analysis.client_errors import ClientError, most_frequent_errors
+from splitbrain.harness.analysis.fault_counts_per_node_role import (
+    FaultsByRole,
+    count_faults_by_role,
+    sum_faults_by_role,
+)
 from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE, Failure, Finding, extract_failures
 from splitbrain.harness.analysis.raft.consensus_properties import ConsensusProperty
-from splitbrain.harness.analysis.role_coverage import FaultsByRole, count_faults_by_role, sum_faults_by_role
 from splitbrain.harness.analysis.run_log import RunLog
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.disk.crash_coverage import PointSummary
+from splitbrain.harness.disk.crash_point_coverage import PointSummary
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.format_findings import format_reasons

@@ -4,6 +4,6 @@ A file called the search history records which faults have been tried on a store
 
 1. `chaos_planner.py` reads the history and plans the run's faults.
 2. After the run, `extract_tried_faults.py` works out which faults were really tried.
-3. `search_history_file.py` adds those faults to the history.
+3. `tried_fault_counts_file.py` adds those faults to the history.
 4. `fault_coverage.py` summarizes the history for the user.
 """

@@ -10,8 +10,7 @@ from collections.abc import Collection, Sequence
 
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import CHAOS, Plan
-from splitbrain.harness.disk.crash_coverage import NodePhase
-from splitbrain.harness.faults.aims import expand_fault_name_per_target, has_target_role_or_node, list_fault_variants_per_role
+from splitbrain.harness.disk.crash_point_coverage import NodePhase
 from splitbrain.harness.faults.bitrot import BIT_ROT
 from splitbrain.harness.faults.catalog import (
     FAULT_TYPES,
@@ -25,6 +24,11 @@ from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
 from splitbrain.harness.faults.crash import CRASH, MINORITY_VARIANT, possible_crash_kinds
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER
 from splitbrain.harness.faults.min_nodes_per_fault import fault_fits_cluster
+from splitbrain.harness.faults.parse_targeted_fault_names import (
+    expand_fault_name_per_target,
+    has_target_role_or_node,
+    list_fault_variants_per_role,
+)
 from splitbrain.harness.faults.partition import PARTITION
 from splitbrain.harness.faults.version_change import VERSION
 from splitbrain.harness.topology import Topology

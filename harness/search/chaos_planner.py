@@ -21,8 +21,7 @@ import msgspec
 
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.disk.crash_coverage import NodePhase
-from splitbrain.harness.faults.aimed_policy import make_targeted_fault_schedule_policy
+from splitbrain.harness.disk.crash_point_coverage import NodePhase
 from splitbrain.harness.faults.catalog import (
     FAULT_TYPES,
     NODE_KILLING_TYPES,
@@ -32,13 +31,14 @@ from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER, copy_fault_without_parameters, shuffled_copy
 from splitbrain.harness.faults.pause import PAUSE
 from splitbrain.harness.faults.schedule import postpone_faults
+from splitbrain.harness.faults.schedule_targeted_faults import make_targeted_fault_schedule_policy
 from splitbrain.harness.search.allowed_faults import (
     allowed_fault_kinds,
     enabled_opt_in_faults,
     excluded_fault_types,
     list_targeted_and_custom_faults,
 )
-from splitbrain.harness.search.search_history import SearchHistory
+from splitbrain.harness.search.tried_fault_counts import SearchHistory
 from splitbrain.harness.util.units import SECOND
 
 MIXTURE = "mixture"

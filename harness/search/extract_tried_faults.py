@@ -7,18 +7,18 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
+from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import list_file_damage
 from splitbrain.harness.analysis.analyze import RunAnalysis
-from splitbrain.harness.analysis.corrupted_node_exemptions import list_file_damage
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.run_log import RunLog, find_last_crash_fault
 from splitbrain.harness.cluster import FINAL_PHASES, Fault
-from splitbrain.harness.disk.crash_coverage import CrashAttempt, DamagedFile, NodePhase
+from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, DamagedFile, NodePhase
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.describe_crash import parse_crashes_from_fault_parameters
 from splitbrain.harness.faults.targets import ROLE_PARAMETER
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.search.allowed_faults import fault_kind_name
-from splitbrain.harness.search.search_history import FailedCrashPoint, FaultAttempt, SearchRunRecord, SearchTotals
+from splitbrain.harness.search.tried_fault_counts import FailedCrashPoint, FaultAttempt, SearchRunRecord, SearchTotals
 from splitbrain.harness.util.units import SECOND
 
 

@@ -9,8 +9,12 @@ import msgspec
 
 from splitbrain.harness.config.plan import CHAOS, Plan
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES, parse_fault_type_from_name
-from splitbrain.harness.search.allowed_faults import allowed_fault_kinds, equivalent_fault_names, list_opt_in_faults_not_enabled
-from splitbrain.harness.search.search_history import (
+from splitbrain.harness.search.allowed_faults import (
+    allowed_fault_kinds,
+    equivalent_fault_names,
+    list_opt_in_faults_not_enabled,
+)
+from splitbrain.harness.search.tried_fault_counts import (
     FailedCrashPoint,
     FaultKindStats,
     SearchHistory,

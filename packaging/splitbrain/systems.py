@@ -4,6 +4,7 @@
 `http_request`.
 """
 
+from splitbrain.harness.adapters.adapter_compose_config import Compose
 from splitbrain.harness.adapters.api import (
     Answer,
     CasMismatch,
@@ -23,8 +24,7 @@ from splitbrain.harness.adapters.api import (
     http_request,
     readiness_check,
 )
-from splitbrain.harness.adapters.client_program.declaration import ClientProgram
-from splitbrain.harness.adapters.compose_declaration import Compose
+from splitbrain.harness.adapters.client_program.client_program_config import ClientProgram
 from splitbrain.harness.adapters.custom_fault_api import CustomFault
 from splitbrain.harness.adapters.roles import Role
 from splitbrain.harness.adapters.watch_api import Change, Compacted, Progress, http_stream

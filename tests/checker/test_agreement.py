@@ -20,8 +20,8 @@ from splitbrain.checker.models.locks import Mutex
 from splitbrain.checker.models.registers import Register
 from splitbrain.checker.models.string_key_value import KeyValueStrings
 from splitbrain.checker.search import depth_first
-from splitbrain.checker.search.algorithm_dispatch import ObjectSearch
 from splitbrain.checker.search.breadth_first_search import Reductions, Sweep
+from splitbrain.checker.search.choose_python_or_numba_search import ObjectSearch
 from splitbrain.checker.search.encode_operations_as_integers import Problem
 from splitbrain.checker.verdict import GaveUp, Invalid, Outcome, Valid
 from tests.support.checker import brute_force as referee

@@ -18,8 +18,8 @@ from splitbrain.checker.models.catalog import make_model
 from splitbrain.checker.scheduling import worker_pool
 from splitbrain.checker.scheduling.check_single_key import describe_most_concurrent_window
 from splitbrain.checker.search import compiled_depth_first, depth_first
-from splitbrain.checker.search.algorithm_dispatch import ObjectSearch
 from splitbrain.checker.search.breadth_first_search import Sweep
+from splitbrain.checker.search.choose_python_or_numba_search import ObjectSearch
 from splitbrain.checker.search.compiled_breadth_first_search import CompiledSweep
 from splitbrain.checker.search.encode_operations_as_arrays import convert_problem_lists_to_arrays
 from splitbrain.checker.search.encode_operations_as_integers import Problem

@@ -29,7 +29,7 @@ from splitbrain.checker.search import (
     encode_operations_as_arrays,
     resolve_info_ops,
 )
-from splitbrain.checker.search.algorithm_dispatch import ObjectSearch
+from splitbrain.checker.search.choose_python_or_numba_search import ObjectSearch
 from splitbrain.checker.search.compiled_breadth_first_search import CompiledSweep
 from splitbrain.checker.search.encode_operations_as_arrays import OrderFound, ProblemArrays, Refuted
 from splitbrain.checker.search.encode_operations_as_integers import Problem

@@ -13,7 +13,7 @@ import pytest
 
 from splitbrain.checker import Budget, History, Op, Verdict, check
 from splitbrain.checker.explain import explanation, text_formatting
-from splitbrain.checker.explain.first_failure import truncate_history_at
+from splitbrain.checker.explain.first_nonlinearizable_event import truncate_history_at
 from splitbrain.checker.history import OK
 from splitbrain.checker.models.base import NOTHING, Model
 from splitbrain.checker.models.lists import AppendList

@@ -14,8 +14,8 @@ from hypothesis import strategies as st
 
 from splitbrain.checker import MODELS as CATALOG
 from splitbrain.checker import Budget, History, HistoryError, ModelError, Op, Verdict, check, make_model
-from splitbrain.checker.explain import explanation, list_violations, minimal_counterexample
-from splitbrain.checker.explain.first_failure import make_op_indeterminate, truncate_history_at
+from splitbrain.checker.explain import append_list_violations, explanation, minimal_counterexample
+from splitbrain.checker.explain.first_nonlinearizable_event import make_op_indeterminate, truncate_history_at
 from splitbrain.checker.fast import unique_value_registers
 from splitbrain.checker.history import INFO, OK
 from splitbrain.checker.models.base import Model
@@ -39,7 +39,7 @@ def rebuild_core(model: Model, operations: Sequence[Op], verdict: Verdict) -> li
     if "part" in taken_as.values():
         assert verdict.first_impossible is not None
         end = by_index[verdict.first_impossible["invoke_index"]].returned or 0
-        core = list_violations.remove_unrelated_elements_from_reads(
+        core = append_list_violations.remove_unrelated_elements_from_reads(
             model, core, truncate_history_at(model, operations, end)
         )
     return [_weaken(op, taken_as[op.invoke_index]) for op in core]

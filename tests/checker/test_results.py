@@ -17,7 +17,7 @@ from splitbrain.checker.explain.brute_force_search import is_linearizable_by_bru
 from splitbrain.checker.fast import counters
 from splitbrain.checker.models.base import Start
 from splitbrain.checker.models.catalog import infer_model_name
-from splitbrain.checker.models.update_result_inference import list_result_interpretations
+from splitbrain.checker.models.infer_meaning_of_update_results import list_result_interpretations
 from splitbrain.checker.search.encode_operations_as_integers import Problem
 from splitbrain.checker.verdict import Invalid, Valid
 from tests.support.checker import compiled_path as forced

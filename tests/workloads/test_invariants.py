@@ -15,7 +15,7 @@ from splitbrain.workloads.arrivals import GeneratedLoad, TimeoutSampler
 from splitbrain.workloads.generator import Op
 from splitbrain.workloads.invariant_check import check_invariants
 from splitbrain.workloads.invariant_evaluation import InvariantError
-from splitbrain.workloads.invariant_generator import MAX_RESENDS, InvariantGenerator
+from splitbrain.workloads.invariant_workload_generator import MAX_RESENDS, InvariantGenerator
 from splitbrain.workloads.invariants import UNIQUE, InvariantWorkload, Read, Update
 from splitbrain.workloads.mix import WorkloadMix
 from splitbrain.workloads.workload import Workload

@@ -10,7 +10,7 @@ from itertools import islice
 from ...history import History, HistoryError
 from ...report_ignored_input import Ignored, IgnoredKind
 from .. import input_limits
-from ..input_byte_reader import HEAD_BYTES, Source
+from ..read_file_pipe_or_gzip import HEAD_BYTES, Source
 from . import workbooks
 from .cell_parsing import normalize_cell
 from .rows_to_history import (

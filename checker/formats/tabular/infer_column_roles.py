@@ -12,8 +12,8 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 
 from ...history import HistoryError
-from ..apply_http_status_fields import are_http_statuses, is_http_status_field_name
 from ..input_limits import iter_with_budget_checks
+from ..outcomes_from_http_status_column import are_http_statuses, is_http_status_field_name
 from .cell_parsing import is_status_word, normalize_cell
 from .timestamps import UNITS
 

@@ -19,14 +19,14 @@ from ...history import (
     HistoryError,
     Op,
     get_event_process,
-    rename_columns_clashing_with_event_fields,
     parse_completion_value_as_result,
+    rename_columns_clashing_with_event_fields,
 )
 from ...models.http_status_outcomes import USUAL_STATUSES, status_code
 from ...report_ignored_input import Ignored, IgnoredKind
 from ...value_interning import freeze
-from ..apply_http_status_fields import are_http_statuses, is_http_status_field_name
 from ..input_limits import iter_with_budget_checks
+from ..outcomes_from_http_status_column import are_http_statuses, is_http_status_field_name
 from ..reader_helpers import pair_invocations_with_completions, unwrap_jepsen_independent_transaction
 from ..writer_helpers import ECHOED_FUNCTIONS
 from .cell_parsing import (

@@ -11,7 +11,7 @@ import shlex
 import shutil
 import subprocess
 
-from splitbrain.harness.adapters.client_program.declaration import ClientProgram
+from splitbrain.harness.adapters.client_program.client_program_config import ClientProgram
 
 MAX_BUILD_OUTPUT_LINES = 30
 

@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from splitbrain.harness.adapters.api import Node, NotDone, System, Unreachable
-from splitbrain.harness.adapters.client_program.declaration import ClientProgram
+from splitbrain.harness.adapters.client_program.client_program_config import ClientProgram
 from splitbrain.harness.adapters.client_program.process import ProgramExitedError, ProgramProcess
 from splitbrain.harness.adapters.client_program.protocol import (
     PROTOCOL_VERSION,
@@ -24,13 +24,13 @@ from splitbrain.harness.adapters.client_program.protocol import (
     NodeDescription,
     ProtocolError,
     Request,
-    stringify_operation_argument,
     decode_response,
     encode_line,
+    stringify_operation_argument,
     validate_handshake_line,
 )
-from splitbrain.harness.adapters.declared_settings import read_declared_settings
 from splitbrain.harness.adapters.loader import FALLBACK_METHODS
+from splitbrain.harness.adapters.parse_store_settings import read_declared_settings
 from splitbrain.harness.cluster import OperationRequest
 
 T = TypeVar("T")

@@ -1,7 +1,7 @@
 """Runs two builds at the same time, with the same seeds and faults, in order to compare them.
 
 Before the faults start, the two builds take turns to receive load, so that noise from the machine affects both alike
-(see `workloads/alternating_load.py`).
+(see `workloads/alternate_load_between_builds.py`).
 
 One pair of runs is not enough, because two clusters also differ by chance, for example in which node leads. So the runs
 are repeated until the measurements are as precise as the user requested. `verdict.py` decides the outcome.
@@ -46,7 +46,10 @@ from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.reports.run_index import write_run_index_page
 from splitbrain.harness.run_dir import ResultsWriteError
 from splitbrain.harness.runner.run_result import RunResult, make_interrupted_result
-from splitbrain.harness.runner.simulate_git_revision import is_build_from_other_git_revision, require_compatible_revision
+from splitbrain.harness.runner.simulate_git_revision import (
+    is_build_from_other_git_revision,
+    require_compatible_revision,
+)
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.files import write_atomically
 from splitbrain.harness.util.progress import ProgressReporter

@@ -35,7 +35,7 @@ from splitbrain.harness.campaigns.jobs import Job, JobResult
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.run_dir import create_unique_folder
-from splitbrain.harness.search import search_history_file
+from splitbrain.harness.search import tried_fault_counts_file
 from splitbrain.harness.search.allowed_faults import uses_search_history
 from splitbrain.harness.util.program_name import PROGRAM
 
@@ -99,7 +99,7 @@ class DaskPool(WorkerPool):
         return len(self._jobs_by_future) < max(1, JOBS_PER_THREAD * self.count_threads())
 
     def submit_job(self, job: Job) -> None:
-        memory = search_history_file.load_tried_fault_counts(job.plan) if uses_search_history(job.plan) else None
+        memory = tried_fault_counts_file.load_tried_fault_counts(job.plan) if uses_search_history(job.plan) else None
         future = self._client.submit(
             dask_task.run_job_on_worker,
             self._source_future,
@@ -151,7 +151,7 @@ class DaskPool(WorkerPool):
         If this fails, a message is printed, and the run's result is not affected.
         """
         try:
-            search_history_file.add_remote_run_to_search_history(plan, run_folder)
+            tried_fault_counts_file.add_remote_run_to_search_history(plan, run_folder)
         except (OSError, ClusterError, msgspec.DecodeError) as error:
             self._log_message(f"later runs will not know what {run_folder.name} has tried: {error}")
 

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from splitbrain.harness.campaigns.jobs import Job, run_job
 from splitbrain.harness.process.pdeathsig import die_with_parent
-from splitbrain.harness.search import search_history_file
+from splitbrain.harness.search import tried_fault_counts_file
 
 
 def main() -> None:
@@ -27,7 +27,7 @@ def main() -> None:
         job = msgspec.json.decode(job_json, type=Job)
         job = replace(job, plan=replace(job.plan, out=folder.decode().strip()))
         if job.memory is not None:
-            search_history_file.save_tried_fault_counts(job.plan, job.memory)
+            tried_fault_counts_file.save_tried_fault_counts(job.plan, job.memory)
         result_pipe.write(msgspec.json.encode(run_job(job)) + b"\n")
         result_pipe.flush()
 

@@ -14,6 +14,7 @@ from splitbrain.harness.faults.clock_skew import CLOCK, FROZEN_RATE_PPM
 from splitbrain.harness.faults.compound.compound_fault_definition import CompoundFault
 from splitbrain.harness.faults.compound.fault_injection_interface import Injection
 from splitbrain.harness.faults.compound.scenario_scripting_api import Script, ScriptAbortedError
+from splitbrain.harness.faults.fault_lifecycle import Evidence
 from splitbrain.harness.faults.fault_type import FaultType
 from splitbrain.harness.faults.kill import KILL
 from splitbrain.harness.faults.network_delay import DELAY
@@ -21,7 +22,6 @@ from splitbrain.harness.faults.partition import PARTITION
 from splitbrain.harness.faults.pause import PAUSE
 from splitbrain.harness.faults.power_cut import POWER
 from splitbrain.harness.faults.stalled_link import CLOG
-from splitbrain.harness.faults.track_inject_and_heal import Evidence
 from splitbrain.harness.sim.env.admin_requests import is_leader
 from splitbrain.harness.sim.env.fault_injection_primitives import SimulatedFault, SimulatedFaultContext
 from splitbrain.harness.util.units import SECOND

@@ -13,12 +13,12 @@ from splitbrain.harness.faults.cluster_access_for_faults import FaultContext
 from splitbrain.harness.faults.compound.compound_fault_definition import MIN_NODES, CompoundFault
 from splitbrain.harness.faults.compound.fault_injection_interface import Injection
 from splitbrain.harness.faults.compound.scenario_scripting_api import Script, ScriptAbortedError
+from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle, wait_until_nodes_serve_again
 from splitbrain.harness.faults.kill import await_exit_of_killed_nodes, kill_nodes_and_report_step
 from splitbrain.harness.faults.packet_impairment import add_impairment_or_roll_back
 from splitbrain.harness.faults.partition import select_initially_reachable_pairs
 from splitbrain.harness.faults.power_cut import mark_all_data_durable
-from splitbrain.harness.faults.track_inject_and_heal import FaultLifecycle, wait_until_nodes_serve_again
-from splitbrain.harness.net.interface import AddressPair, Impairment
+from splitbrain.harness.net.network_fault_interface import AddressPair, Impairment
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.process.faketime import CLOCK_MONOTONIC, CLOCK_REALTIME, ProcessClocks
 from splitbrain.harness.util.errors import HostError

@@ -33,11 +33,11 @@ import time
 from collections.abc import Collection, Iterable
 from contextlib import closing, suppress
 
-from splitbrain.harness.net.interface import AddressPair, Impairment
 from splitbrain.harness.net.netns import packet_fault_daemon
 from splitbrain.harness.net.netns.configure_interfaces import NetworkInterfaces
 from splitbrain.harness.net.netns.nftables import NF_NETDEV_EGRESS, NF_NETDEV_INGRESS, AddressPairTable, NftablesChain
 from splitbrain.harness.net.netns.nftables_expressions import forward_packet_to_interface
+from splitbrain.harness.net.network_fault_interface import AddressPair, Impairment
 from splitbrain.harness.process.setns import call_in_netns, create_netns
 from splitbrain.harness.util.errors import HostError
 

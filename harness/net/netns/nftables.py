@@ -17,7 +17,6 @@ from contextlib import closing, suppress
 
 import msgspec
 
-from splitbrain.harness.net.interface import AddressPair
 from splitbrain.harness.net.netns.netlink import (
     NETLINK_NETFILTER,
     NLM_F_CREATE,
@@ -40,6 +39,7 @@ from splitbrain.harness.net.netns.nftables_expressions import (
     encode_constant_attribute,
     match_address_pair_in_set,
 )
+from splitbrain.harness.net.network_fault_interface import AddressPair
 from splitbrain.harness.util.errors import HostError
 
 # The following definitions are from linux/netfilter.h, linux/netfilter_ipv4.h and linux/netfilter_bridge.h.

@@ -63,7 +63,7 @@ STDIN_FILENO = 0
 STDOUT_FILENO = 1
 
 Impairment = dict[str, float]
-"""The type is also defined in `harness/net/interface.py`, but that module would be slow to import here."""
+"""The type is also defined in `harness/net/network_fault_interface.py`, which would be slow to import here."""
 
 
 class ImpairedLink:

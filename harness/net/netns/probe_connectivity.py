@@ -16,7 +16,7 @@ import time
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 
-from splitbrain.harness.net.interface import PROBE_BURST_INTERVAL_SECONDS, AddressPair, ProbeArrival
+from splitbrain.harness.net.network_fault_interface import PROBE_BURST_INTERVAL_SECONDS, AddressPair, ProbeArrival
 from splitbrain.harness.process.setns import create_socket_in_netns
 from splitbrain.harness.util.errors import HostError
 

@@ -7,8 +7,8 @@ import socket
 import struct
 from contextlib import closing
 
-from splitbrain.harness.net.interface import AddressPair
 from splitbrain.harness.net.netns.netlink import NETLINK_SOCK_DIAG, NetlinkError, NetlinkMessage, NetlinkSocket
+from splitbrain.harness.net.network_fault_interface import AddressPair
 from splitbrain.harness.process.setns import call_in_netns
 from splitbrain.harness.util.errors import HostError
 

@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-from splitbrain.harness.net.interface import AddressPair
+from splitbrain.harness.net.network_fault_interface import AddressPair
 from splitbrain.harness.net.proxy.forward_tcp_data import ProxyLink, RelayStream
 from splitbrain.harness.process.event_loop import EventLoop
 

@@ -22,7 +22,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
 
-from splitbrain.harness.net.interface import AddressPair, Impairment
+from splitbrain.harness.net.network_fault_interface import AddressPair, Impairment
 from splitbrain.harness.net.proxy.connect_intercept import IP_BIND_ADDRESS_NO_PORT
 from splitbrain.harness.net.proxy.forward_tcp_data import ProxyLink, ResponseDropper, start_relaying
 from splitbrain.harness.process.event_loop import EventLoop

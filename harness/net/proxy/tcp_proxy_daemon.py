@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection
 from functools import partial
 from typing import Any
 
-from splitbrain.harness.net.interface import FIRST_NODE_OCTET, AddressPair
+from splitbrain.harness.net.network_fault_interface import FIRST_NODE_OCTET, AddressPair
 from splitbrain.harness.net.proxy.connect_intercept import ConnectCall, ConnectListener
 from splitbrain.harness.net.proxy.forward_tcp_data import ProxyLink
 from splitbrain.harness.net.proxy.launch_proxied_program import (

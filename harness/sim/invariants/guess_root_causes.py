@@ -17,8 +17,8 @@ from splitbrain.harness.sim.invariants.shadow_state import (
     NodeShadow,
     StateFingerprint,
     VoterGroups,
-    serialize_state_machine,
     is_quorum,
+    serialize_state_machine,
     voter_groups,
 )
 from splitbrain.harness.util.text import join_with_and

@@ -6,7 +6,12 @@ from splitbrain.harness.sim.invariants.guess_root_causes import (
     explain_wrong_configuration,
     explain_wrong_restored_state,
 )
-from splitbrain.harness.sim.invariants.shadow_state import ClusterShadow, NodeShadow, serialize_state_machine, raise_violation
+from splitbrain.harness.sim.invariants.shadow_state import (
+    ClusterShadow,
+    NodeShadow,
+    raise_violation,
+    serialize_state_machine,
+)
 from splitbrain.harness.sim.invariants.whole_cluster_checks import find_joint_consensus_error
 from splitbrain.raftnode.messages import Effect, Persist, SnapshotReady
 from splitbrain.raftnode.replica import LEADER

@@ -9,9 +9,9 @@ from __future__ import annotations
 from splitbrain.harness.sim.invariants.shadow_state import (
     ClusterShadow,
     NodeShadow,
-    serialize_state_machine,
     highest_value_reached_by_quorum,
     raise_violation,
+    serialize_state_machine,
 )
 from splitbrain.raftnode.machine import KEY_VALUE, State, apply
 from splitbrain.raftnode.messages import Configuration, Entry

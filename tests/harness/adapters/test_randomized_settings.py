@@ -50,7 +50,9 @@ CHAOS = Plan(system="store.py", faults=("chaos",), nodes=3)
 def load(tmp_path):
     file = tmp_path / "store.py"
     file.write_text(ADAPTER)
-    return lambda name, **choice: load_adapter_and_call_prepare(AdapterChoice(str(file), name, settings={"seed": 1}, **choice))
+    return lambda name, **choice: load_adapter_and_call_prepare(
+        AdapterChoice(str(file), name, settings={"seed": 1}, **choice)
+    )
 
 
 def test_consecutive_seeds_cover_all_values_evenly_and_in_all_combinations():

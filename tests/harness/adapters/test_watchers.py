@@ -20,7 +20,7 @@ from splitbrain.harness.adapter_check.watch_checks import check_watches
 from splitbrain.harness.adapters.catalog import prepare_adapter
 from splitbrain.harness.adapters.client_threads import ClientGroup
 from splitbrain.harness.adapters.stores.etcd import parse_watch_responses
-from splitbrain.harness.adapters.watchers import WatchContractError, WatcherGroup, WatchRequest
+from splitbrain.harness.adapters.watch_stream_readers import WatchContractError, WatcherGroup, WatchRequest
 from splitbrain.harness.analysis.failure_signature import violation_signatures
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
 from splitbrain.harness.reports.run_loader import read_run

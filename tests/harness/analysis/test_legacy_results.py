@@ -13,8 +13,8 @@ from splitbrain.harness.analysis.failure_signature import signature_matches, vio
 from splitbrain.harness.analysis.findings import Failure, Finding, extract_failures
 from splitbrain.harness.analysis.legacy_results import (
     load_stored_findings,
-    parse_legacy_failure_messages,
     migrate_legacy_failure_signature,
+    parse_legacy_failure_messages,
 )
 from splitbrain.harness.sim.invariants.guess_root_causes import STATE_PART_DESCRIPTIONS
 
@@ -167,13 +167,20 @@ def test_old_reason_and_old_signature_convert_to_the_same_signature(
 
 
 def test_upgraded_signature_keeps_the_name_of_its_store() -> None:
-    assert migrate_legacy_failure_signature("redis_sentinel: an acknowledged update was lost") == "redis_sentinel: lost-update"
+    assert (
+        migrate_legacy_failure_signature("redis_sentinel: an acknowledged update was lost")
+        == "redis_sentinel: lost-update"
+    )
     assert migrate_legacy_failure_signature("my_store: an acknowledged update was lost") == "my_store: lost-update"
     assert migrate_legacy_failure_signature("my_store: stale-read/follower") == "my_store: stale-read/follower"
     assert migrate_legacy_failure_signature("redis: assertion/no such command") == "redis: assertion/no such command"
-    assert migrate_legacy_failure_signature("redis: liveness: commit: after all faults had healed, \u2026") == "redis: liveness/commit"
     assert (
-        migrate_legacy_failure_signature("redis: a node ended by itself: assertion failed: term \u2026") == "redis: assertion/term #"
+        migrate_legacy_failure_signature("redis: liveness: commit: after all faults had healed, \u2026")
+        == "redis: liveness/commit"
+    )
+    assert (
+        migrate_legacy_failure_signature("redis: a node ended by itself: assertion failed: term \u2026")
+        == "redis: assertion/term #"
     )
 
 
@@ -209,7 +216,10 @@ def test_every_current_cause_has_a_legacy_phrase() -> None:
 
 
 def test_old_signature_without_a_cause_covers_its_whole_rule() -> None:
-    assert migrate_legacy_failure_signature("recovery: a node refuses what crashes have left on its disk\u2026") == "recovery"
+    assert (
+        migrate_legacy_failure_signature("recovery: a node refuses what crashes have left on its disk\u2026")
+        == "recovery"
+    )
     assert violation_signatures(parse_legacy_failure_messages([f"safety: {POWER_CUT_MESSAGE}"])) == (
         "recovery/unsynced-writes",
     )

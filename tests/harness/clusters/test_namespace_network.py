@@ -16,8 +16,8 @@ import msgspec
 import pytest
 
 import splitbrain
-from splitbrain.harness.net.interface import FIRST_CLIENT_OCTET, FIRST_NODE_OCTET
 from splitbrain.harness.net.local_network import NamespaceNetwork, NetworkProcessHandle
+from splitbrain.harness.net.network_fault_interface import FIRST_CLIENT_OCTET, FIRST_NODE_OCTET
 from splitbrain.harness.process import node_init_process, tree
 from splitbrain.harness.process.run_in_forked_child import find_python_main_for_command
 from splitbrain.harness.util.errors import HostError

@@ -8,9 +8,9 @@ from contextlib import closing
 
 import pytest
 
-from splitbrain.harness.adapters import cluster_operator
+from splitbrain.harness.adapters import cluster_admin_actions
 from splitbrain.harness.adapters.admin_method_calls import OperatorCalls
-from splitbrain.harness.adapters.cluster_operator import ClusterOperator
+from splitbrain.harness.adapters.cluster_admin_actions import ClusterOperator
 from splitbrain.harness.adapters.loader import AdapterError, AdapterProgrammingError
 from splitbrain.harness.cluster import Fault, LeaderHistory
 from splitbrain.harness.clusters.nemesis import Nemesis
@@ -78,7 +78,7 @@ def test_support_check_for_transfers_waits_for_the_first_election(fake_nodes):
 
 
 def test_transfers_are_unsupported_if_no_leader_is_ever_elected(fake_nodes, monkeypatch):
-    monkeypatch.setattr(cluster_operator, "OPERATOR_TIMEOUT_SECONDS", 0.0)
+    monkeypatch.setattr(cluster_admin_actions, "OPERATOR_TIMEOUT_SECONDS", 0.0)
     assert make_nemesis(fake_nodes).unsupported_reason("transfer") == "no leader was found in 0 s"
 
 

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from splitbrain.harness.clusters.container_streams import FRAME_HEADER, STREAM_STDOUT
+from splitbrain.harness.clusters.container_stdio import FRAME_HEADER, STREAM_STDOUT
 from splitbrain.harness.clusters.network_sidecar_container import SidecarNetwork
 from splitbrain.harness.net.network_rpc_client import RemoteNetwork
 from splitbrain.harness.process.rpc_client import STATUS_REPLY_ID, RpcClient

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.compose.run_compose_program import find_compose_command
+from splitbrain.harness.compose.docker_compose_cli import find_compose_command
 
 
 @pytest.fixture(scope="session")

@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.compose.deployment import Deployment, Instance
+from splitbrain.harness.compose.project_containers import Deployment, Instance
 from splitbrain.harness.compose.project_model import Project
 from splitbrain.harness.compose.service_images import ImageDefaults, ServiceImage
 from splitbrain.harness.containers.images import Image

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.compose.docker_compose_cli import ComposeSource, find_compose_command
 from splitbrain.harness.compose.load_project import LoadedProject, load_project
-from splitbrain.harness.compose.run_compose_program import ComposeSource, find_compose_command
 from splitbrain.harness.compose.unsupported_keys import UnsupportedKeys, find_unsupported_keys
 from splitbrain.harness.util.errors import UsageError
 from tests.harness.compose.deployments import bind, make_project

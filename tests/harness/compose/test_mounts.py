@@ -11,8 +11,8 @@ import pytest
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.compose import create_mounts
 from splitbrain.harness.compose.create_mounts import RunMounts
-from splitbrain.harness.compose.deployment import Deployment
 from splitbrain.harness.compose.plan_mounts import plan_mounts
+from splitbrain.harness.compose.project_containers import Deployment
 from splitbrain.harness.compose.service_images import ImageDefaults
 from splitbrain.harness.run_dir import RunFolder
 from tests.harness.compose.deployments import bind, make_deployment, volume

@@ -7,11 +7,16 @@ from typing import Any
 
 import pytest
 
-from splitbrain.harness.adapters.compose_declaration import ComposeDeclaration
-from splitbrain.harness.adapters.loader import AdapterCapabilities, AdapterChoice, AdapterError, load_adapter_and_call_prepare
+from splitbrain.harness.adapters.adapter_compose_config import ComposeDeclaration
+from splitbrain.harness.adapters.loader import (
+    AdapterCapabilities,
+    AdapterChoice,
+    AdapterError,
+    load_adapter_and_call_prepare,
+)
 from splitbrain.harness.adapters.prepare_compose_adapter import assign_compose_services_to_roles
 from splitbrain.harness.adapters.roles import Role, RoleDefaults, RoleError
-from splitbrain.harness.compose.guess_roles import guess_dashboards, guess_run_once_services, guess_roles
+from splitbrain.harness.compose.guess_roles import guess_dashboards, guess_roles, guess_run_once_services
 from splitbrain.harness.topology import Topology
 from tests.harness.compose.deployments import depends_on, make_project
 from tests.support.harness.cli import RunCli
@@ -52,7 +57,9 @@ def test_guessed_role_names_are_free() -> None:
 
 
 def assign(roles: dict[str, Role], **counts: int) -> tuple[Topology, dict[str, tuple[str, int, bool]]]:
-    layouts, instances = assign_compose_services_to_roles(SHOP, ComposeDeclaration((), ("seed-data",), (), (), roles), counts, DEFAULTS)
+    layouts, instances = assign_compose_services_to_roles(
+        SHOP, ComposeDeclaration((), ("seed-data",), (), (), roles), counts, DEFAULTS
+    )
     return Topology(layouts), {one.name: (one.service, one.replica, one.is_node) for one in instances}
 
 
@@ -94,7 +101,9 @@ def load_class(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
     def load(*lines: str, cluster: str = "local") -> AdapterCapabilities:
         header = "from splitbrain.systems import Compose, Role, System\nclass Shop(System):\n"
         (tmp_path / "shop.py").write_text(header + "".join(f"    {line}\n" for line in lines))
-        return load_adapter_and_call_prepare(AdapterChoice(str(tmp_path / "shop.py"), settings={"cluster": cluster})).capabilities
+        return load_adapter_and_call_prepare(
+            AdapterChoice(str(tmp_path / "shop.py"), settings={"cluster": cluster})
+        ).capabilities
 
     return load
 

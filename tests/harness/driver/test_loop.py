@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from splitbrain.checker import check
-from splitbrain.harness.adapters.responding_node import RESPONDERS_FILE, UNKNOWN_NODE, record_responding_node
+from splitbrain.harness.adapters.identify_responding_node import RESPONDERS_FILE, UNKNOWN_NODE, record_responding_node
 from splitbrain.harness.analysis.consistency import LINEARIZABLE, check_workload_history
 from splitbrain.harness.analysis.pass_criteria import evaluate_pass_criteria
 from splitbrain.harness.analysis.run_log import RunLog

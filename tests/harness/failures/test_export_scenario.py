@@ -13,6 +13,7 @@ from splitbrain.harness.analysis.findings import Failure
 from splitbrain.harness.cluster import Fault, Trigger
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, decode_scenario, encode_scenario, generate_scenario
+from splitbrain.harness.failures.convert_sim_failure_to_real_cluster import convert_sim_faults_to_real_faults
 from splitbrain.harness.failures.export_scenario import (
     EXTRA_RUN_SECONDS,
     MEASUREMENT_SALTS,
@@ -20,9 +21,8 @@ from splitbrain.harness.failures.export_scenario import (
     export_scenario,
 )
 from splitbrain.harness.failures.failure_summary import simulate_with_events
-from splitbrain.harness.failures.scenario_metrics import FailureRate
+from splitbrain.harness.failures.scenario_size_and_failure_rate import FailureRate
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
-from splitbrain.harness.failures.sim_to_real import convert_sim_faults_to_real_faults
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.outcome import Check
 from splitbrain.harness.sim.env.environment_parameters import Conditions, NetworkConditions

@@ -22,10 +22,13 @@ from splitbrain.harness.commands.print_run_results import print_run_result
 from splitbrain.harness.commands.replay import _format_recurrence
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, build_replay_scenario, generate_scenario
+from splitbrain.harness.failures.convert_sim_failure_to_real_cluster import (
+    convert_sim_faults_to_real_faults,
+    is_failure_reproduced,
+)
 from splitbrain.harness.failures.replay import _compute_replay_statistics, replay_in_simulator
 from splitbrain.harness.failures.replay_scenario_loader import load_replay_source
 from splitbrain.harness.failures.run_timeline import format_run_timeline
-from splitbrain.harness.failures.sim_to_real import is_failure_reproduced, convert_sim_faults_to_real_faults
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult

@@ -20,22 +20,22 @@ from splitbrain.harness.__main__ import run_command_line
 from splitbrain.harness.adapters import skeleton
 from splitbrain.harness.analysis.findings import Failure, Finding
 from splitbrain.harness.campaigns.config import read_campaign
-from splitbrain.harness.campaigns.matrix import expand_campaign
+from splitbrain.harness.campaigns.expand_test_matrix import expand_campaign
 from splitbrain.harness.campaigns.save_regression_tests import add_regression
 from splitbrain.harness.cluster import ClusterError, Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, encode_scenario
 from splitbrain.harness.failures import replay, shrink_real
 from splitbrain.harness.failures.bug_report import write_bug_report
-from splitbrain.harness.failures.replay_scenario_loader import ReplaySource, load_replay_source
-from splitbrain.harness.failures.shrink_real import find_or_reproduce_failed_run, shrink_real_run
-from splitbrain.harness.failures.shrink_sim import ShrinkEnd, ShrinkResult
-from splitbrain.harness.failures.suspect_faults import (
+from splitbrain.harness.failures.find_faults_that_caused_violation import (
     LOAD_BEFORE_FAULTS_NS,
     build_short_scenario,
     rank_suspect_faults,
     violation_interval_ns,
 )
+from splitbrain.harness.failures.replay_scenario_loader import ReplaySource, load_replay_source
+from splitbrain.harness.failures.shrink_real import find_or_reproduce_failed_run, shrink_real_run
+from splitbrain.harness.failures.shrink_sim import ShrinkEnd, ShrinkResult
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.run_loader import read_run

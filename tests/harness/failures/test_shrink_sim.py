@@ -15,7 +15,7 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario, decode_scenario, encode_scenario, generate_scenario
 from splitbrain.harness.failures import shrink_passes
 from splitbrain.harness.failures.failure_summary import simulate_with_events
-from splitbrain.harness.failures.scenario_metrics import FailureRate
+from splitbrain.harness.failures.scenario_size_and_failure_rate import FailureRate
 from splitbrain.harness.failures.shrink_acceptance_rule import AcceptanceRule
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
 from splitbrain.harness.failures.shrink_sim import ShrinkEnd, ShrinkResult, reproduces_failure, shrink_simulated_run

@@ -9,7 +9,7 @@ import pytest
 from splitbrain.harness.campaigns.bug_detection_stats import read_bug_detection_stats
 from splitbrain.harness.driver.scenario import decode_scenario, encode_scenario
 from splitbrain.harness.failures.failure_summary import MAX_SUMMARY_LINES, summarize_scenario
-from splitbrain.harness.failures.scenario_metrics import FailureRate
+from splitbrain.harness.failures.scenario_size_and_failure_rate import FailureRate
 from splitbrain.harness.failures.shrink_passes import replace_scenario_fields
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.sim.run import simulate

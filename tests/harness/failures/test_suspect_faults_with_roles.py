@@ -5,7 +5,7 @@ from msgspec.structs import replace
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario
-from splitbrain.harness.failures.suspect_faults import build_short_scenario, rank_suspect_faults
+from splitbrain.harness.failures.find_faults_that_caused_violation import build_short_scenario, rank_suspect_faults
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.sim.env.environment_parameters import Conditions
 from splitbrain.harness.util.units import SECOND

@@ -8,15 +8,15 @@ import pytest
 
 from splitbrain.harness.adapters.roles import Role
 from splitbrain.harness.analysis.adaptive_fault_timing import FaultTiming
+from splitbrain.harness.analysis.classify_stale_reads_by_node_role import LEADER, NodeRoles
+from splitbrain.harness.analysis.fault_counts_per_node_role import count_faults_by_role, describe_roles_never_hit
 from splitbrain.harness.analysis.pass_criteria import evaluate_pass_criteria, find_criteria_needing_longer_run
-from splitbrain.harness.analysis.role_coverage import count_faults_by_role, describe_roles_never_hit
 from splitbrain.harness.analysis.run_log import create_run_log, has_live_leader
-from splitbrain.harness.analysis.stale_read_roles import LEADER, NodeRoles
 from splitbrain.harness.cluster import FaultProgress
-from splitbrain.harness.config.named_fault import build_fault_from_name
+from splitbrain.harness.config.parse_fault_from_name import build_fault_from_name
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_validation import validate_plan
-from splitbrain.harness.disk.crash_coverage import (
+from splitbrain.harness.disk.crash_point_coverage import (
     CoverageRecord,
     CrashAttempt,
     CrashCoverage,
@@ -26,8 +26,8 @@ from splitbrain.harness.disk.crash_coverage import (
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures.validate_scenario import find_scenario_problems
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.aims import expand_fault_name_per_target
 from splitbrain.harness.faults.catalog import OUTAGE_TYPES, describe_fault, list_links_affected_by_fault
+from splitbrain.harness.faults.parse_targeted_fault_names import expand_fault_name_per_target
 from splitbrain.harness.faults.schedule import generate_schedule
 from splitbrain.harness.faults.triggers import FaultScheduler
 from splitbrain.harness.search.allowed_faults import allowed_fault_kinds

@@ -20,11 +20,11 @@ from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures.validate_scenario import find_scenario_problems
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults import damage_node_files
-from splitbrain.harness.faults.limit_data_loss import select_node_to_lose_data
-from splitbrain.harness.faults.track_inject_and_heal import FaultLifecycle
+from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle
+from splitbrain.harness.faults.limit_data_loss_to_one_node import select_node_to_lose_data
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run import run_plan
-from splitbrain.harness.search.search_history_file import load_tried_fault_counts
+from splitbrain.harness.search.tried_fault_counts_file import load_tried_fault_counts
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND

@@ -10,7 +10,7 @@ from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.compound import blocked_fsync_scenarios, run_on_real_nodes
 from splitbrain.harness.faults.compound.compound_fault_definition import CompoundFault
 from splitbrain.harness.faults.compound.scenario_scripting_api import NoLeaderError, Script, ScriptAbortedError
-from splitbrain.harness.faults.track_inject_and_heal import FaultLifecycle
+from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle
 from splitbrain.harness.util.errors import HostError
 
 

@@ -8,11 +8,11 @@ import pytest
 
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.disk.crash_coverage import NodePhase
+from splitbrain.harness.disk.crash_point_coverage import NodePhase
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults import prepare_node_for_crash
-from splitbrain.harness.faults.track_inject_and_heal import FaultLifecycle
+from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.reports.run_report import render_report
 from splitbrain.harness.runner.run import run_plan, run_scenario

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from splitbrain.harness.adapters.admin_method_calls import OperatorCalls
-from splitbrain.harness.adapters.cluster_operator import ClusterOperator
+from splitbrain.harness.adapters.cluster_admin_actions import ClusterOperator
 from splitbrain.harness.clusters.nemesis import Nemesis
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.disk.file_damage import FileDamage

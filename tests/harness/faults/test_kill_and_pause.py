@@ -8,9 +8,9 @@ import threading
 import pytest
 
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults import track_inject_and_heal as lifecycle_module
+from splitbrain.harness.faults import fault_lifecycle as lifecycle_module
+from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle
 from splitbrain.harness.faults.slow_process import MIN_STOP_COUNT
-from splitbrain.harness.faults.track_inject_and_heal import FaultLifecycle
 from splitbrain.harness.util.errors import HostError
 from tests.support.harness.fault_fixture import KILLED, FakeMachine, FaultFixture
 

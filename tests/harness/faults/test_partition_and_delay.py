@@ -9,7 +9,7 @@ import pytest
 
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.network_delay import BASELINE_PROBE_COUNT
-from splitbrain.harness.net.interface import AddressPair
+from splitbrain.harness.net.network_fault_interface import AddressPair
 from splitbrain.harness.util.errors import HostError
 from tests.support.harness.fault_fixture import FaultFixture
 

@@ -8,8 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.analyze import RunAnalysis
+from splitbrain.harness.analysis.fault_counts_per_node_role import count_faults_by_role
 from splitbrain.harness.analysis.findings import Finding
-from splitbrain.harness.analysis.role_coverage import count_faults_by_role
 from splitbrain.harness.analysis.run_log import create_run_log
 from splitbrain.harness.campaigns.campaign import run_campaign
 from splitbrain.harness.campaigns.config import Campaign, Matrix
@@ -18,15 +18,15 @@ from splitbrain.harness.campaigns.jobs import run_job
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.commands.print_run_results import print_results_of_runs
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.disk.crash_coverage import CrashAttempt, NodePhase, PointSummary
+from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, NodePhase, PointSummary
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
-from splitbrain.harness.reports.fault_coverage_text import summarize_faults_tried_so_far, format_fault_coverage_lines
+from splitbrain.harness.reports.fault_coverage_text import format_fault_coverage_lines, summarize_faults_tried_so_far
 from splitbrain.harness.reports.run_report import write_report
 from splitbrain.harness.runner.run_result import make_run_result
 from splitbrain.harness.search.extract_tried_faults import summarize_faults_tried_in_run
 from splitbrain.harness.search.fault_coverage import FaultKindSummary, SearchCoverage
-from splitbrain.harness.search.search_history import FailedCrashPoint
+from splitbrain.harness.search.tried_fault_counts import FailedCrashPoint
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.browser_page import BrowserPage

@@ -6,7 +6,7 @@ from itertools import permutations
 
 import pytest
 
-from splitbrain.harness.reports.format_faults import format_observed_fault_effects, format_fault_targets
+from splitbrain.harness.reports.format_faults import format_fault_targets, format_observed_fault_effects
 from splitbrain.harness.reports.history_and_fault_records import RecordedFault
 
 

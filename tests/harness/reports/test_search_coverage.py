@@ -12,13 +12,13 @@ from splitbrain.harness.campaigns.fault_coverage import combine_run_coverage
 from splitbrain.harness.campaigns.jobs import run_job
 from splitbrain.harness.commands import show
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.disk.crash_coverage import NodePhase, PointSummary
+from splitbrain.harness.disk.crash_point_coverage import NodePhase, PointSummary
 from splitbrain.harness.reports.fault_coverage_text import format_fault_coverage_lines
 from splitbrain.harness.reports.run_loader import read_run
 from splitbrain.harness.reports.run_report import render_report, write_counterexample, write_report
 from splitbrain.harness.runner.run_result import make_run_result
 from splitbrain.harness.search.fault_coverage import FaultKindSummary, SearchCoverage
-from splitbrain.harness.search.search_history import SearchTotals
+from splitbrain.harness.search.tried_fault_counts import SearchTotals
 from splitbrain.harness.util.progress import SilentProgress
 from tests.support.harness.browser_page import BrowserPage
 from tests.support.harness.inline_pool import InlinePool

@@ -10,7 +10,11 @@ from splitbrain.harness.reports.counterexample import find_nonlinearizable_opera
 from splitbrain.harness.reports.leader_history import list_claimed_leaderships
 from splitbrain.harness.reports.node_outages import NODE_DOWN_FAMILIES, list_pauses
 from splitbrain.harness.reports.run_loader import read_run
-from splitbrain.harness.reports.timeline import TimelineInvariantMarker, build_timeline_data, select_operations_near_time
+from splitbrain.harness.reports.timeline import (
+    TimelineInvariantMarker,
+    build_timeline_data,
+    select_operations_near_time,
+)
 from splitbrain.harness.util.units import MICROSECOND, MILLISECOND, SECOND
 from tests.support.harness.run_file_edits import append_jsonl, read_jsonl, write_jsonl
 from tests.support.harness.sample_run_folder import BROKEN_INVARIANT, write_broken_invariant_run, write_run_folder

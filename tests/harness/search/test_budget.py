@@ -17,9 +17,9 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import make_run_result
-from splitbrain.harness.search import search_history_file
+from splitbrain.harness.search import tried_fault_counts_file
 from splitbrain.harness.search.fault_coverage import SearchCoverage
-from splitbrain.harness.search.search_history import SearchTotals
+from splitbrain.harness.search.tried_fault_counts import SearchTotals
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
 
@@ -123,4 +123,4 @@ def test_second_run_continues_search_memory_unless_memory_is_disabled(tmp_path):
     for result in (first, second):
         assert Path(result.run, "report.html").exists() == (result.outcome != Outcome.PASS)
     assert run_plan(plan, SilentProgress(), report="unless-pass", use_search_memory=False).coverage is None
-    assert search_history_file.load_tried_fault_counts(plan).totals.runs == 2
+    assert tried_fault_counts_file.load_tried_fault_counts(plan).totals.runs == 2

@@ -8,12 +8,12 @@ import pytest
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.plan_validation import validate_plan
-from splitbrain.harness.disk.crash_coverage import CrashAttempt, NodePhase
+from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, NodePhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, NODE_KILLING_TYPES
 from splitbrain.harness.faults.compound.catalog import COMPOUND_FAULTS
 from splitbrain.harness.search.allowed_faults import allowed_fault_kinds, fault_kind_name
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
-from splitbrain.harness.search.search_history import FaultAttempt, SearchHistory, SearchRunRecord, SearchTotals
+from splitbrain.harness.search.tried_fault_counts import FaultAttempt, SearchHistory, SearchRunRecord, SearchTotals
 from splitbrain.harness.util.units import SECOND
 
 

@@ -5,11 +5,11 @@ from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.run_log import create_run_log
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.disk.crash_coverage import CrashAttempt, CrashCoverage, NodePhase
+from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, CrashCoverage, NodePhase
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.search.extract_tried_faults import summarize_faults_tried_in_run
-from splitbrain.harness.search.search_history import SearchHistory
+from splitbrain.harness.search.tried_fault_counts import SearchHistory
 from splitbrain.harness.util.units import SECOND
 
 

@@ -11,14 +11,14 @@ from typing import Any
 
 import pytest
 
-from splitbrain.harness.adapters.cluster_operator import ClusterOperator
+from splitbrain.harness.adapters.cluster_admin_actions import ClusterOperator
 from splitbrain.harness.cluster import Edge, Fault
 from splitbrain.harness.clusters.nemesis import INFRASTRUCTURE_ERRORS
-from splitbrain.harness.faults import track_inject_and_heal as lifecycle_module
+from splitbrain.harness.faults import fault_lifecycle as lifecycle_module
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext, FaultTargets
-from splitbrain.harness.faults.track_inject_and_heal import FaultLifecycle
-from splitbrain.harness.net.interface import AddressPair, Impairment
+from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle
+from splitbrain.harness.net.network_fault_interface import AddressPair, Impairment
 from splitbrain.harness.net.partitions import PartitionTracker
 from splitbrain.harness.nodes.cluster_node import ClusterNode, NodeProgram
 from splitbrain.harness.topology import make_uniform_topology

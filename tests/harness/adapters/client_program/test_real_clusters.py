@@ -12,7 +12,7 @@ import pytest
 from splitbrain.harness.adapters.catalog import prepare_adapter
 from splitbrain.harness.clusters import local_cluster
 from splitbrain.harness.commands.client_templates import CLIENT_TEMPLATES
-from splitbrain.harness.net.interface import AddressPair
+from splitbrain.harness.net.network_fault_interface import AddressPair
 from splitbrain.harness.util.errors import HostError
 from tests.support.harness.cli import RunCli
 from tests.support.harness.docker_clusters import open_docker_cluster_in

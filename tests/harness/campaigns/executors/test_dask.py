@@ -26,8 +26,8 @@ from splitbrain.harness.campaigns.jobs import Job, JobResult, convert_run_to_see
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.search import search_history_file
-from splitbrain.harness.search.search_history import SearchRunRecord, SearchTotals
+from splitbrain.harness.search import tried_fault_counts_file
+from splitbrain.harness.search.tried_fault_counts import SearchRunRecord, SearchTotals
 from splitbrain.harness.util.progress import SilentProgress
 from tests.support.harness.inline_pool import InlinePool
 from tests.support.raftnode.loopback_cluster import find_free_ports
@@ -164,7 +164,7 @@ def test_zip_of_the_source_tree_is_reproducible() -> None:
 @pytest.mark.thorough
 def test_run_on_a_worker_reads_and_extends_the_search_memory_of_the_results_folder(tmp_path: Path) -> None:
     plan = Plan(nodes=3, faults=("chaos",), seconds=10, rate=50, concurrency=6, out=str(tmp_path), name="nightly")
-    search_history_file.add_run_to_search_history(plan, SearchRunRecord(SearchTotals(runs=41), []))
+    tried_fault_counts_file.add_run_to_search_history(plan, SearchRunRecord(SearchTotals(runs=41), []))
     with (
         start_in_process_dask_cluster(1, {"local": 1}) as cluster,
         closing(DaskPool(cluster.scheduler_address, tmp_path, ignore_message)) as pool,
@@ -172,6 +172,6 @@ def test_run_on_a_worker_reads_and_extends_the_search_memory_of_the_results_fold
         pool.submit_job(Job(0, 0, plan, (plan.seed,)))
         (result,) = wait_for_all_results(pool)
     assert result.record.coverage.so_far.runs == 42
-    memory = search_history_file.load_tried_fault_counts(plan)
+    memory = tried_fault_counts_file.load_tried_fault_counts(plan)
     assert memory.totals == result.record.coverage.so_far
     assert memory.kinds

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.net.interface import FIRST_CLIENT_OCTET, FIRST_NODE_OCTET
 from splitbrain.harness.net.local_network import LocalNetwork, NamespaceNetwork, ProxyNetwork
+from splitbrain.harness.net.network_fault_interface import FIRST_CLIENT_OCTET, FIRST_NODE_OCTET
 from splitbrain.harness.util.errors import HostError
 from tests.support.harness.real_time_polling import wait_until
 

@@ -17,8 +17,8 @@ import pytest
 
 from splitbrain.harness.containers.docker_engine import labels_for_run
 from splitbrain.harness.containers.node_image import PROJECT_ROOT, ensure_node_image
-from splitbrain.harness.net.interface import FIRST_CLIENT_OCTET, FIRST_NODE_OCTET
 from splitbrain.harness.net.local_network import NetworkProcessHandle, ProxyNetwork
+from splitbrain.harness.net.network_fault_interface import FIRST_CLIENT_OCTET, FIRST_NODE_OCTET
 from splitbrain.harness.process import tree
 from splitbrain.harness.util.errors import HostError
 from tests.support.harness.real_time_polling import TIMEOUT_SECONDS, wait_until

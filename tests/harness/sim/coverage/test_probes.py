@@ -11,7 +11,12 @@ import pytest
 
 from splitbrain.harness.faults import catalog
 from splitbrain.harness.sim.cluster import SimulatedCluster
-from splitbrain.harness.sim.coverage.counters import COVERAGE_PROBES, Coverage, CoverageCounter, build_coverage_table_rows
+from splitbrain.harness.sim.coverage.counters import (
+    COVERAGE_PROBES,
+    Coverage,
+    CoverageCounter,
+    build_coverage_table_rows,
+)
 from splitbrain.harness.sim.coverage.state_hash import hash_abstract_state
 from splitbrain.harness.sim.env.environment_parameters import Conditions, NetworkConditions
 from splitbrain.harness.util.units import MILLISECOND, SECOND

@@ -9,8 +9,8 @@ import pytest
 
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults import track_inject_and_heal as lifecycle_module
-from splitbrain.harness.faults.track_inject_and_heal import Evidence, EvidenceProbe, FaultAbandonedError, FaultLifecycle
+from splitbrain.harness.faults import fault_lifecycle as lifecycle_module
+from splitbrain.harness.faults.fault_lifecycle import Evidence, EvidenceProbe, FaultAbandonedError, FaultLifecycle
 
 FAULT = Fault("kill-1", "kill", "kill", (), {}, 0, 0)
 GENEROUS_TIMEOUT_SECONDS = 60.0

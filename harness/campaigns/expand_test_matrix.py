@@ -22,14 +22,14 @@ from splitbrain.harness.config.node_counts import parse_node_counts
 from splitbrain.harness.config.plan import (
     FIELDS_DRAWN_BY_CHAOS,
     Plan,
+    copy_plan_with_workloads,
     mark_explicit_fields,
     parse_seed_range,
-    copy_plan_with_workloads,
 )
 from splitbrain.harness.config.plan_validation import validate_plan
 from splitbrain.harness.config.rerun_command import describe_non_default_fields
-from splitbrain.harness.failures.portable_paths import rebase_file_paths
 from splitbrain.harness.failures.replay_scenario_loader import load_replay_source
+from splitbrain.harness.failures.rewrite_scenario_file_paths import rebase_file_paths
 from splitbrain.harness.faults.catalog import expand_short_fault_name
 from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.runner.simulate_git_revision import is_build_from_other_git_revision

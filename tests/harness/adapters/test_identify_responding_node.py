@@ -11,7 +11,7 @@ import pytest
 
 from splitbrain.harness.adapters.api import Node, System, record_connect_event
 from splitbrain.harness.adapters.client_threads import AdapterClient, ClientGroup
-from splitbrain.harness.adapters.responding_node import (
+from splitbrain.harness.adapters.identify_responding_node import (
     RESPONDERS_FILE,
     get_actual_responding_node,
     get_node_recorded_in_history,

@@ -12,17 +12,17 @@ from splitbrain.harness.analysis.findings import Finding, sort_root_causes_first
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario
-from splitbrain.harness.failures.adapt_scripted_faults import (
+from splitbrain.harness.failures.fault_start_end_times import scheduled_end_time_ns, scheduled_start_time_ns
+from splitbrain.harness.failures.prepare_scripted_faults_for_replay import (
     close_gaps_between_faults,
     extra_run_time_for_slow_faults_ns,
     is_scripted_fault,
 )
-from splitbrain.harness.failures.fault_start_end_times import scheduled_end_time_ns, scheduled_start_time_ns
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER
 from splitbrain.harness.faults.schedule import postpone_faults
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.counterexample import build_counterexample_table_rows
-from splitbrain.harness.reports.role_dependencies import find_fault_that_took_backend_down
+from splitbrain.harness.reports.find_faults_on_dependencies import find_fault_that_took_backend_down
 from splitbrain.harness.reports.run_loader import RunFiles
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 

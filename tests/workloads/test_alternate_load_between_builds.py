@@ -6,7 +6,11 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.harness.config.plan import Plan
-from splitbrain.workloads.alternating_load import LATENCY_PHASE_FRACTION, THROUGHPUT_TURN_NS, AlternatingLoad
+from splitbrain.workloads.alternate_load_between_builds import (
+    LATENCY_PHASE_FRACTION,
+    THROUGHPUT_TURN_NS,
+    AlternatingLoad,
+)
 from splitbrain.workloads.arrivals import SECOND, GeneratedLoad, TimeoutSampler
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.mix import WorkloadMix

@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 
 from splitbrain.harness.compose import resolve_service_names
-from splitbrain.harness.compose.deployment import Deployment
 from splitbrain.harness.compose.health_check import HealthCheck, find_health_check
 from splitbrain.harness.compose.host_names import format_hosts_file
+from splitbrain.harness.compose.project_containers import Deployment
 from splitbrain.harness.compose.service_images import ImageDefaults, ImageHealthCheck
-from splitbrain.harness.compose.translate_service import ServiceTranslator, combine_entrypoint_and_command
+from splitbrain.harness.compose.service_to_container_options import ServiceTranslator, combine_entrypoint_and_command
 from splitbrain.harness.util.units import SECOND
 from tests.harness.compose.deployments import make_deployment, make_project
 

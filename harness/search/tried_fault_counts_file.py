@@ -13,7 +13,7 @@ import msgspec
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.search.search_history import SearchHistory, SearchRunRecord
+from splitbrain.harness.search.tried_fault_counts import SearchHistory, SearchRunRecord
 from splitbrain.harness.util.files import JSON_DECODE_ERRORS, lock_folder, write_atomically
 
 # This name cannot collide with a campaign or a run in the results folder, because their names never start with a dot.

@@ -2,7 +2,7 @@
 
 The checker explains only one anomaly, on one key. If a known bug caused that anomaly, a new bug could go unnoticed. So
 this module also examines the other keys whose histories are invalid. It also reports stale reads from followers,
-deposed leaders and so on separately (`stale_read_roles.py`).
+deposed leaders and so on separately (`classify_stale_reads_by_node_role.py`).
 """
 
 from __future__ import annotations
@@ -14,6 +14,12 @@ import msgspec
 
 from splitbrain.checker import Verdict, rules
 from splitbrain.checker.watches.anomalies import ALGORITHM as WATCH_ALGORITHM
+from splitbrain.harness.analysis.check_final_reads import LATE_UPDATE, drop_reads_before_heal
+from splitbrain.harness.analysis.classify_stale_reads_by_node_role import (
+    UNKNOWN_ROLE,
+    NodeRoles,
+    pick_one_role_per_stale_read_bug,
+)
 from splitbrain.harness.analysis.consistency import (
     LEVELS_WITH_LINEARIZABLE_UPDATES,
     LINEARIZABLE,
@@ -22,11 +28,9 @@ from splitbrain.harness.analysis.consistency import (
     promised_consistency,
 )
 from splitbrain.harness.analysis.failure_signature import mask_variable_parts
-from splitbrain.harness.analysis.final_state import LATE_UPDATE, drop_reads_before_heal
 from splitbrain.harness.analysis.findings import MISSED_UPDATE, Finding
 from splitbrain.harness.analysis.pass_criteria import ADVICE_LOWER_RATE
 from splitbrain.harness.analysis.run_log import RunLog
-from splitbrain.harness.analysis.stale_read_roles import UNKNOWN_ROLE, NodeRoles, pick_one_role_per_stale_read_bug
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.util.text import format_count
 from splitbrain.harness.util.units import SECOND

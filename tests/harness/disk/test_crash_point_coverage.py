@@ -1,6 +1,6 @@
 """Tests that the search prefers the crash points that it has tried least and that are most likely to show a bug."""
 
-from splitbrain.harness.disk.crash_coverage import (
+from splitbrain.harness.disk.crash_point_coverage import (
     CoverageRecord,
     CrashAttempt,
     CrashCoverage,

@@ -13,7 +13,7 @@ import pytest
 
 from splitbrain.harness.adapters.api import Node, System
 from splitbrain.harness.adapters.client_threads import AdapterClient, ClientGroup
-from splitbrain.harness.adapters.operation_values import convert_result_to_json
+from splitbrain.harness.adapters.convert_custom_op_args_and_results import convert_result_to_json
 from splitbrain.harness.cluster import Completion, OperationAttempt, OperationRequest
 from splitbrain.harness.util.units import SECOND
 
@@ -84,7 +84,7 @@ def test_only_a_declared_read_is_repeated_at_another_node() -> None:
 
 def test_a_result_that_no_history_can_hold_is_a_bug_of_the_adapter() -> None:
     _, (complaint,) = call("cash", {"amount": 1}, "broken", passes_values=True)
-    assert complaint.startswith("cash() (test_operation_values.py:")
+    assert complaint.startswith("cash() (test_convert_custom_op_args_and_results.py:")
     assert "must return None, numbers, strings" in complaint
 
 

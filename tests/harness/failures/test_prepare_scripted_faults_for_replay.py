@@ -14,6 +14,7 @@ from splitbrain.harness.analysis.failure_signature import finding_signature
 from splitbrain.harness.analysis.findings import Failure, Finding
 from splitbrain.harness.campaigns.aggregate_results import CampaignResults
 from splitbrain.harness.campaigns.config import read_campaign
+from splitbrain.harness.campaigns.expand_test_matrix import Cell
 from splitbrain.harness.campaigns.jobs import JobResult, convert_run_to_seed_result
 from splitbrain.harness.campaigns.known_failures import (
     KnownFailure,
@@ -21,17 +22,16 @@ from splitbrain.harness.campaigns.known_failures import (
     read_known_failures,
     write_known_failures,
 )
-from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.campaigns.save_regression_tests import add_regression
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import encode_scenario, generate_scenario
 from splitbrain.harness.failures import replay, shrink_real
-from splitbrain.harness.failures.adapt_scripted_faults import split_maintenance_fault_by_action
 from splitbrain.harness.failures.bug_report import write_bug_report
+from splitbrain.harness.failures.find_faults_that_caused_violation import LOAD_BEFORE_FAULTS_NS, build_short_scenario
+from splitbrain.harness.failures.prepare_scripted_faults_for_replay import split_maintenance_fault_by_action
 from splitbrain.harness.failures.replay_scenario_loader import load_replay_source
 from splitbrain.harness.failures.schedule_file import load_fault_schedule_into_plan
-from splitbrain.harness.failures.suspect_faults import LOAD_BEFORE_FAULTS_NS, build_short_scenario
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.describe_crash import parse_crashes_from_fault_parameters
 from splitbrain.harness.outcome import Check, Outcome

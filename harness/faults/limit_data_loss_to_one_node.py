@@ -10,9 +10,9 @@ the whole run, because the harness cannot see whether the store has repaired the
 from __future__ import annotations
 
 from splitbrain.harness.faults.cluster_access_for_faults import FaultContext
+from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER
 from splitbrain.harness.faults.targets import ROLE_PARAMETER
-from splitbrain.harness.faults.track_inject_and_heal import FaultLifecycle
 from splitbrain.harness.nodes.cluster_node import ClusterNode
 
 ONLY_ONE_DAMAGED_NODE = "files of another node were damaged before, and only one node may lose data"

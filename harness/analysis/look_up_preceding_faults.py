@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from typing import Any
 
-from splitbrain.harness.analysis.corrupted_node_exemptions import corrupted_nodes
+from splitbrain.harness.analysis.allow_corrupted_nodes_to_fail import corrupted_nodes
 from splitbrain.harness.analysis.run_log import (
     MEMBERSHIP_FAULT_TYPES,
     RunLog,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 
-from splitbrain.harness.util.condition_waiters import Waiters
+from splitbrain.harness.util.wait_for_condition import Waiters
 
 NEVER_SECONDS = 3600
 

@@ -163,7 +163,8 @@ def _expand_partition_between_sides(name: FaultName, topology: Topology) -> list
             f"{name.fault_type}:{name.aim} is not a fault: only a partition has two sides, as in partition:app/cache"
         )
     left, right = (
-        list_nodes_by_role_or_node_name(require_known_name("role or node", side, _list_aims(topology)), topology) for side in sides
+        list_nodes_by_role_or_node_name(require_known_name("role or node", side, _list_aims(topology)), topology)
+        for side in sides
     )
     if shared := [node for node in left if node in right]:
         raise UsageError(f"partition:{name.aim} has {shared[0]} on both sides")

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.campaigns.config import Campaign, Matrix, ScenarioEntry
-from splitbrain.harness.campaigns.select_systems import select_systems
+from splitbrain.harness.campaigns.filter_campaign_by_store import select_systems
 from splitbrain.harness.util.errors import UsageError
 from tests.support.harness.cli import RunCli
 

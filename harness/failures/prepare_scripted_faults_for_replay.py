@@ -24,7 +24,11 @@ from splitbrain.harness.failures.fault_start_end_times import (
 )
 from splitbrain.harness.faults.catalog import FAULT_TYPES
 from splitbrain.harness.faults.crash import CRASH
-from splitbrain.harness.faults.describe_crash import Crash, parse_crashes_from_fault_parameters, encode_crashes_as_fault_parameters
+from splitbrain.harness.faults.describe_crash import (
+    Crash,
+    encode_crashes_as_fault_parameters,
+    parse_crashes_from_fault_parameters,
+)
 from splitbrain.harness.faults.schedule import postpone_faults
 from splitbrain.harness.faults.trigger_store_maintenance import MAINTENANCE
 from splitbrain.harness.faults.triggers import drop_references_to_removed_faults

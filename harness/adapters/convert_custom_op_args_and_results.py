@@ -17,13 +17,15 @@ import msgspec
 from splitbrain.harness.adapters.validate_operation_results import format_value, stringify_bytes_and_big_ints
 from splitbrain.harness.cluster import OperationRequest
 
-# `bind_arguments_to_adapter_method` does not handle these built-in operations. `client_threads.py` converts their arguments to strings
-# itself, such as the old and the new value of `cas`.
+# `bind_arguments_to_adapter_method` does not handle these built-in operations. `client_threads.py` converts their
+# arguments to strings itself, such as the old and the new value of `cas`.
 BUILTIN_OPERATIONS_WITH_SEVERAL_ARGUMENTS = frozenset({"cas", "cas-pair", "transfer", "transact"})
 SIGNATURE_CACHE_SIZE = 256
 
 
-def bind_arguments_to_adapter_method(method: Callable[..., Any], connection: Any, request: OperationRequest) -> Callable[[], Any] | None:
+def bind_arguments_to_adapter_method(
+    method: Callable[..., Any], connection: Any, request: OperationRequest
+) -> Callable[[], Any] | None:
     """Prepares a call of an adapter method, with the operation's list or dict unpacked into separate arguments.
 
     For example, the value {"amount": 5} gives `method(connection, key, amount=5)`. Returns a function that makes this

@@ -1,6 +1,6 @@
 """Imports modules, and prints as JSON which files this Python has loaded for them. `portable_python.py` runs this.
 
-python -I -S list_loaded_files.py FOLDER MODULE...
+python -I -S list_python_runtime_files.py FOLDER MODULE...
 """
 
 import ctypes

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.clusters import shared_folders
+from splitbrain.harness.clusters import detect_vm_shared_folders
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.runner import cluster_lifecycle
 from splitbrain.harness.runner.run import run_plan
@@ -26,18 +26,18 @@ tmpfs /covered tmpfs rw 0 0
 def mount_table(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     path = tmp_path / "mounts"
     path.write_text(MOUNTS)
-    monkeypatch.setattr(shared_folders, "MOUNT_TABLE", path)
+    monkeypatch.setattr(detect_vm_shared_folders, "MOUNT_TABLE", path)
     return path
 
 
 @pytest.mark.parametrize("folder, file_system", [("/work/store/results/1", "fakeowner"), ("/mnt/my disk/1", "9p")])
 def test_shared_folder_gets_a_warning(mount_table: Path, folder: str, file_system: str) -> None:
-    assert f"({file_system})" in shared_folders.format_shared_folder_warning(Path(folder))
+    assert f"({file_system})" in detect_vm_shared_folders.format_shared_folder_warning(Path(folder))
 
 
 @pytest.mark.parametrize("folder", ["/work/results/1", "/workshop/results/1", "/covered/1"])
 def test_linux_file_system_gets_no_warning(mount_table: Path, folder: str) -> None:
-    assert shared_folders.format_shared_folder_warning(Path(folder)) is None
+    assert detect_vm_shared_folders.format_shared_folder_warning(Path(folder)) is None
 
 
 def test_run_prints_the_warning_before_it_starts_nodes(

@@ -10,7 +10,7 @@ from typing import Literal
 
 import msgspec
 
-from splitbrain.harness.disk.crash_coverage import CoverageRecord, CrashAttempt, DamagedFile, NodePhase
+from splitbrain.harness.disk.crash_point_coverage import CoverageRecord, CrashAttempt, DamagedFile, NodePhase
 from splitbrain.harness.faults.catalog import parse_fault_type_from_name
 
 

@@ -9,10 +9,11 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.analysis.analyze import analyze_run
+from splitbrain.harness.analysis.fault_counts_per_node_role import FaultsByRole
 from splitbrain.harness.analysis.findings import Finding
 from splitbrain.harness.analysis.legacy_results import load_stored_findings
-from splitbrain.harness.analysis.role_coverage import FaultsByRole
 from splitbrain.harness.analysis.run_log import RunLog, create_run_log
+from splitbrain.harness.campaigns.expand_test_matrix import Cell
 from splitbrain.harness.campaigns.jobs import (
     Job,
     JobKey,
@@ -20,7 +21,6 @@ from splitbrain.harness.campaigns.jobs import (
     convert_run_to_seed_result,
     is_interrupted_without_violation,
 )
-from splitbrain.harness.campaigns.matrix import Cell
 from splitbrain.harness.campaigns.scheduler import make_job_for_campaign_configuration, make_rerun_job
 from splitbrain.harness.cluster import Fault, FaultProgress
 from splitbrain.harness.config.plan import Plan

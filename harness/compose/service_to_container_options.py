@@ -9,7 +9,6 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.compose.create_mounts import DockerMount
-from splitbrain.harness.compose.deployment import Deployment, Instance
 from splitbrain.harness.compose.health_check import HealthCheck, find_health_check
 from splitbrain.harness.compose.host_names import (
     choose_hostname,
@@ -19,6 +18,7 @@ from splitbrain.harness.compose.host_names import (
     map_static_ips_to_assigned_ips,
     replace_addresses,
 )
+from splitbrain.harness.compose.project_containers import Deployment, Instance
 from splitbrain.harness.compose.project_model import Service, Ulimit
 from splitbrain.harness.compose.service_images import ImageDefaults
 from splitbrain.harness.containers.container_options import ContainerOptions

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from splitbrain.harness.analysis.role_coverage import FaultsByRole, describe_roles_never_hit
+from splitbrain.harness.analysis.fault_counts_per_node_role import FaultsByRole, describe_roles_never_hit
 from splitbrain.harness.topology import RoleLayout
 
 

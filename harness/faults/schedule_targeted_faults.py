@@ -5,7 +5,7 @@ Each such fault is an ordinary `Fault` that uses two parameters:
 - `role` is the name of the role. If the fault targets the `leader`, it hits the leader of this role.
 - `order` lists the nodes that take part in the fault.
 
-`aims.py` lists which of these faults are possible. This module has no side effects.
+`parse_targeted_fault_names.py` lists which of these faults are possible. This module has no side effects.
 """
 
 from __future__ import annotations
@@ -17,7 +17,10 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.harness.cluster import Fault
-from splitbrain.harness.faults.aims import (
+from splitbrain.harness.faults.catalog import FAULT_TYPES, get_scheduling_rules, parse_fault_type_from_name
+from splitbrain.harness.faults.crash import CRASH, MINORITY_PARAMETERS
+from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER, SchedulePolicy
+from splitbrain.harness.faults.parse_targeted_fault_names import (
     SIDE_SEPARATOR,
     TARGET_BY_ISOLATION_KIND,
     expand_fault_name_per_target,
@@ -25,9 +28,6 @@ from splitbrain.harness.faults.aims import (
     has_target_role_or_node,
     list_nodes_by_role_or_node_name,
 )
-from splitbrain.harness.faults.catalog import FAULT_TYPES, get_scheduling_rules, parse_fault_type_from_name
-from splitbrain.harness.faults.crash import CRASH, MINORITY_PARAMETERS
-from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER, SchedulePolicy
 from splitbrain.harness.faults.partition import BETWEEN_SIDES, PARTITION
 from splitbrain.harness.faults.targets import ROLE_PARAMETER, resolve_targets
 from splitbrain.harness.topology import Topology
@@ -73,7 +73,9 @@ class AimedPolicy(SchedulePolicy, frozen=True, kw_only=True):
 
 def _aim_between_sides(fault: Fault, sides: Sequence[str], topology: Topology) -> Fault:
     side_size = 1 if fault.kind == "one" else None
-    left, right = (_select_nodes_in_order(fault, list_nodes_by_role_or_node_name(side, topology))[:side_size] for side in sides)
+    left, right = (
+        _select_nodes_in_order(fault, list_nodes_by_role_or_node_name(side, topology))[:side_size] for side in sides
+    )
     return replace(fault, kind=BETWEEN_SIDES, targets=left, parameters={"order": (*left, *right)})
 
 
@@ -112,7 +114,9 @@ def _select_nodes_in_order(fault: Fault, nodes: Sequence[str]) -> tuple[str, ...
     return tuple(node for node in fault.parameters["order"] if node in nodes)
 
 
-def make_targeted_fault_schedule_policy(fault_type: str, topology: Topology, groups: Sequence[Sequence[str]] = ()) -> AimedPolicy:
+def make_targeted_fault_schedule_policy(
+    fault_type: str, topology: Topology, groups: Sequence[Sequence[str]] = ()
+) -> AimedPolicy:
     """Returns a policy that schedules and builds faults of this type for specific nodes or groups of nodes.
 
     `groups` lists the faults to schedule. For example, `[["app:one", "app:all"]]` hits either one or all of the app

@@ -7,11 +7,11 @@ import pytest
 
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.disk.crash_coverage import CrashAttempt, NodePhase
+from splitbrain.harness.disk.crash_point_coverage import CrashAttempt, NodePhase
 from splitbrain.harness.reports.fault_coverage_text import format_fault_coverage_lines
-from splitbrain.harness.search import search_history_file
+from splitbrain.harness.search import tried_fault_counts_file
 from splitbrain.harness.search.fault_coverage import summarize_fault_coverage
-from splitbrain.harness.search.search_history import FailedCrashPoint, FaultAttempt, SearchRunRecord, SearchTotals
+from splitbrain.harness.search.tried_fault_counts import FailedCrashPoint, FaultAttempt, SearchRunRecord, SearchTotals
 
 RUN_RECORD = SearchRunRecord(
     SearchTotals(runs=1, seconds=30, faults=1, elections=2, restarts=3),
@@ -27,26 +27,32 @@ def plan(tmp_path):
 
 def test_concurrent_runs_are_all_added_to_the_memory(plan):
     with ProcessPoolExecutor(2) as pool:
-        list(pool.map(search_history_file.add_run_to_search_history, [plan] * 8, [RUN_RECORD] * 8))
-    memory = search_history_file.load_tried_fault_counts(plan)
+        list(pool.map(tried_fault_counts_file.add_run_to_search_history, [plan] * 8, [RUN_RECORD] * 8))
+    memory = tried_fault_counts_file.load_tried_fault_counts(plan)
     assert memory.totals == SearchTotals(runs=8, seconds=240, faults=8, elections=16, restarts=24)
     assert memory.crash_points.phases[NodePhase.RESTART].points["create lock"].tries == {"kill before": 8}
 
 
 def test_each_build_and_cluster_size_has_its_own_memory_in_the_results_folder(plan, tmp_path):
-    search_history_file.add_run_to_search_history(plan, RUN_RECORD)
-    assert search_history_file.search_history_path(plan).parent.parent == tmp_path
+    tried_fault_counts_file.add_run_to_search_history(plan, RUN_RECORD)
+    assert tried_fault_counts_file.search_history_path(plan).parent.parent == tmp_path
     for change in ({"build": "other"}, {"nodes": 3}, {"system": "other/my store.py"}, {"options": ("a=/c",)}):
-        assert search_history_file.load_tried_fault_counts(msgspec.structs.replace(plan, **change)).totals.runs == 0
+        assert tried_fault_counts_file.load_tried_fault_counts(msgspec.structs.replace(plan, **change)).totals.runs == 0
     assert (
-        search_history_file.load_tried_fault_counts(msgspec.structs.replace(plan, seed=9, name="nightly")).totals.runs == 1
+        tried_fault_counts_file.load_tried_fault_counts(
+            msgspec.structs.replace(plan, seed=9, name="nightly")
+        ).totals.runs
+        == 1
     )
 
 
 def test_fault_without_effect_does_not_count_as_covered(plan):
-    search_history_file.add_run_to_search_history(plan, RUN_RECORD)
+    tried_fault_counts_file.add_run_to_search_history(plan, RUN_RECORD)
     coverage = summarize_fault_coverage(
-        plan, search_history_file.add_run_to_search_history(plan, RUN_RECORD), RUN_RECORD, unavailable_types=("memory",)
+        plan,
+        tried_fault_counts_file.add_run_to_search_history(plan, RUN_RECORD),
+        RUN_RECORD,
+        unavailable_types=("memory",),
     )
     tried = {kind.kind: (kind.tries, kind.total_tries) for kind in coverage.kinds if kind.total_tries}
     assert tried == {"kill:leader": (1, 2)}
@@ -55,11 +61,11 @@ def test_fault_without_effect_does_not_count_as_covered(plan):
 
 
 def test_damaged_memory_file_is_reported_and_left_unchanged(plan):
-    search_history_file.add_run_to_search_history(plan, RUN_RECORD)
-    path = search_history_file.search_history_path(plan)
+    tried_fault_counts_file.add_run_to_search_history(plan, RUN_RECORD)
+    path = tried_fault_counts_file.search_history_path(plan)
     path.write_text("{")
     with pytest.raises(ClusterError, match=r"\.json is damaged.*delete it"):
-        search_history_file.add_run_to_search_history(plan, RUN_RECORD)
+        tried_fault_counts_file.add_run_to_search_history(plan, RUN_RECORD)
     assert path.read_text() == "{"
 
 
@@ -67,9 +73,11 @@ def test_changed_store_continues_search_without_inheriting_time_or_failures(plan
     failed = msgspec.structs.replace(
         RUN_RECORD, fingerprint="1.0", failed_point=FailedCrashPoint(NodePhase.RESTART, "create lock")
     )
-    coverage = summarize_fault_coverage(plan, search_history_file.add_run_to_search_history(plan, failed), failed, ())
+    coverage = summarize_fault_coverage(
+        plan, tried_fault_counts_file.add_run_to_search_history(plan, failed), failed, ()
+    )
     assert (coverage.since_change, len(coverage.failed_points)) == (None, 1)
     fixed = msgspec.structs.replace(RUN_RECORD, fingerprint="1.1")
-    coverage = summarize_fault_coverage(plan, search_history_file.add_run_to_search_history(plan, fixed), fixed, ())
+    coverage = summarize_fault_coverage(plan, tried_fault_counts_file.add_run_to_search_history(plan, fixed), fixed, ())
     assert (coverage.so_far.runs, coverage.since_change.runs, coverage.failed_points) == (2, 1, [])
     assert "60 s under load in 2 runs, but only 30 s since" in format_fault_coverage_lines(coverage, [])[0]

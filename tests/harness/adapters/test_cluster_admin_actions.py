@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from splitbrain.harness.adapters.cluster_operator import ClusterOperator
+from splitbrain.harness.adapters.cluster_admin_actions import ClusterOperator
 from splitbrain.harness.adapters.loader import AdapterChoice, load_adapter, read_capabilities
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.fault_phase import FaultPhase

@@ -7,9 +7,9 @@ from random import Random
 
 from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import FAULT_NAMES_BY_KIND
-from splitbrain.harness.faults.aimed_policy import choose_schedule_policy
-from splitbrain.harness.faults.aims import expand_fault_name_per_target
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES, all_variants_of, expand_short_fault_name
+from splitbrain.harness.faults.parse_targeted_fault_names import expand_fault_name_per_target
+from splitbrain.harness.faults.schedule_targeted_faults import choose_schedule_policy
 from splitbrain.harness.topology import Topology
 from splitbrain.harness.util.errors import UsageError, require_known_name
 

@@ -14,12 +14,12 @@ import msgspec
 
 from .budget import BudgetMeter
 from .check import check
-from .formats.apply_http_status_fields import is_http_status_field_name
+from .formats.outcomes_from_http_status_column import is_http_status_field_name
 from .formats.tabular.cell_parsing import is_failure_word, normalize_cell
 from .history import FAIL, INFO, OK, History, HistoryError, Op, freeze
 from .models.base import Model, ModelError
 from .models.catalog import list_alternative_models, make_model
-from .models.update_result_inference import ECHOED_AMOUNTS
+from .models.infer_meaning_of_update_results import ECHOED_AMOUNTS
 from .models.version_field_parsing import is_error_field_set
 from .report_ignored_input import IgnoredKind
 from .verdict import INVALID, UNKNOWN, VALID, Verdict
