@@ -7,76 +7,96 @@ other nodes ever caught up, so the verdict is "unknown".
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from splitbrain.checker import Verdict
 from splitbrain.workloads.generator import is_read
 
-LATE_UPDATE = "late update"  # The `way` of an "unknown" verdict that is due to the exception above.
+LATE_UPDATE = "late update"  # Marks an "unknown" verdict that is due to an update during the final reads.
 
 Event = dict[str, Any]
+Operation = tuple[Event, Event]  # An invocation and its completion.
 
 
 def check_final_state(events: list[Event], check_events: Callable[[list[Event]], Verdict]) -> Verdict:
-    """Checks the updates and the final reads of one workload with `check_events`, and ignores all earlier reads."""
+    """Checks the updates and the final reads of one workload with `check_events`. Earlier reads may be stale."""
     updates_and_final_reads = drop_reads_before_heal(events)
     verdict = check_events(updates_and_final_reads)
     if verdict.verdict != "invalid":
         return verdict
-    changed_keys = _find_keys_with_late_update(events)
-    if not changed_keys:
+    agreed_reads = _find_agreed_reads(events)
+    repeats = {id(event) for read in _find_repeated_results(events, agreed_reads) for event in read}
+    if not repeats:
         return verdict
 
-    # The nodes may disagree about these keys, but the reads of each single node must still be correct. So a lost update
-    # is reported as usual, and so is any anomaly of another key.
-    reads_of_changed_keys = [
-        (invocation, completion)
-        for invocation, completion in _pair_events(updates_and_final_reads)
-        if _is_read(invocation) and invocation["key"] in changed_keys and completion["type"] == "ok"
-    ]
-    for node in dict.fromkeys(completion.get("node") for _, completion in reads_of_changed_keys):
-        ignored = {id(event) for read in reads_of_changed_keys if read[1].get("node") != node for event in read}
-        node_verdict = check_events([event for event in updates_and_final_reads if id(event) not in ignored])
-        if node_verdict.verdict == "invalid":
-            return node_verdict
+    # A node that merely repeats its earlier result may be lagging. Everything else must be correct without those reads.
+    remaining = [event for event in updates_and_final_reads if id(event) not in repeats]
+    remaining_verdict = check_events(remaining)
+    if remaining_verdict.verdict == "invalid":
+        return remaining_verdict
+    # The new results must also be later states than the agreed ones. Otherwise a node has lost an update.
+    included = {id(event) for event in remaining} | {id(event) for read in agreed_reads for event in read}
+    if check_events([event for event in events if id(event) in included]).verdict != "valid":
+        return verdict
     reason = (
-        f"an update of {changed_keys[0]} with an unknown outcome took effect only during the final reads, so they"
-        " cannot show whether all nodes caught up; repeat the run"
+        "an update with an unknown outcome took effect only during the final reads, so they cannot show whether all"
+        " nodes caught up; repeat the run"
     )
     return Verdict(
         verdict="unknown", way=LATE_UPDATE, reason=reason, model=verdict.model, operations=verdict.operations
     )
 
 
-def _find_keys_with_late_update(events: list[Event]) -> list[Any]:
-    """Returns the keys whose value changed during the final reads, although no client was updating them.
+def _find_agreed_reads(events: list[Event]) -> list[Operation]:
+    """Returns each node's last reads before the final reads, for the keys on which all those reads agreed.
 
-    A key counts only if one of its updates has an unknown outcome, all nodes returned the same result before the final
-    reads, and one of those nodes then returned another result. Nodes that disagreed all along have diverged.
+    Only reads that completed after the last update count, and only if a final read repeats their request.
     """
-    keys_with_pending_update = set()
-    # For each key, this maps a read request to the result that each node last returned, since the key's last update.
-    earlier_results: dict[Any, dict[str, dict[Any, str]]] = defaultdict(dict)
-    changed_keys = []
+    final_requests = {_describe_request(event) for event in events if event["type"] == "invoke" and event.get("final")}
+    last_reads: dict[tuple[str, Any], Operation] = {}
     for invocation, completion in _pair_events(events):
-        key = invocation["key"]
         if not _is_read(invocation):
-            earlier_results[key].clear()
-            if completion["type"] == "info":
-                keys_with_pending_update.add(key)
-        elif completion["type"] == "ok" and key in keys_with_pending_update:
-            result_by_node = earlier_results[key].setdefault(repr((invocation["f"], invocation["value"])), {})
-            node, result = completion.get("node"), order_independent_repr(completion["value"])
-            if not invocation.get("final"):
-                result_by_node[node] = result
-            elif result_by_node.get(node, result) != result and len(set(result_by_node.values())) == 1:
-                changed_keys.append(key)
-    return list(dict.fromkeys(changed_keys))
+            last_reads.clear()
+        elif completion["type"] == "ok" and not invocation.get("final"):
+            request = _describe_request(invocation)
+            if request in final_requests:
+                last_reads[request, completion.get("node")] = (invocation, completion)
+
+    result_by_request: dict[str, str] = {}
+    diverged_keys = set()
+    for (request, _), (invocation, completion) in last_reads.items():
+        result = order_independent_repr(completion["value"])
+        if result_by_request.setdefault(request, result) != result:
+            diverged_keys.add(invocation["key"])
+    return [read for read in last_reads.values() if read[0]["key"] not in diverged_keys]
 
 
-def _pair_events(events: Iterable[Event]) -> Iterator[tuple[Event, Event]]:
+def _find_repeated_results(events: list[Event], agreed_reads: list[Operation]) -> Iterator[Operation]:
+    """Yields the final reads in which a node returned the same result as in one of `agreed_reads`.
+
+    Once a node has returned a new result for a key, the node has caught up. Its later reads of that key are left out.
+    """
+    agreed_results = {
+        (_describe_request(invocation), completion.get("node")): completion["value"]
+        for invocation, completion in agreed_reads
+    }
+    caught_up = set()
+    for invocation, completion in _pair_events(events):
+        node, request = completion.get("node"), _describe_request(invocation)
+        if not invocation.get("final") or completion["type"] != "ok" or (request, node) not in agreed_results:
+            continue
+        if completion["value"] != agreed_results[request, node]:
+            caught_up.add((node, invocation["key"]))
+        elif (node, invocation["key"]) not in caught_up:
+            yield invocation, completion
+
+
+def _describe_request(invocation: Event) -> str:
+    return repr((invocation["f"], invocation["key"], invocation["value"]))
+
+
+def _pair_events(events: Iterable[Event]) -> Iterator[Operation]:
     """Yields the invocation and the completion of each operation, in the order of the completions."""
     invocation_by_process: dict[int, Event] = {}
     for event in events:

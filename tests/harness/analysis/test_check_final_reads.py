@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from splitbrain.checker import check
+from splitbrain.harness.adapters.consistency_levels import parse_consistency_model
 from splitbrain.harness.analysis.consistency import check_workload_history
 
 
@@ -30,7 +31,7 @@ def make_history(operations, workload="register"):
         invocation = {**completion, "type": "invoke", "value": None if is_read else operation["value"]}
         del invocation["node"]
         for event in (invocation, completion):
-            if workload != "register":
+            if workload == "txn-rw-register":
                 event.update(f="txn", key="txn", value=[[event["f"][0], event["key"], event["value"]]])
             events.append({**event, "t": 10 * len(events), "i": len(events)})
     return events
@@ -38,6 +39,8 @@ def make_history(operations, workload="register"):
 
 CONVERGED = [update(1), update(2), update(3, "info"), read("n1", 2), read("n2", 2)]
 LATE_UPDATE = [*CONVERGED, final_read("n1", 3), final_read("n2", 2)]
+DIVERGED_BEFORE = [read("n2", None, key="r2"), read("n1", 7, key="r2")]
+DIVERGED_AT_END = [final_read("n1", 7, key="r2"), final_read("n2", None, key="r2")]
 
 
 @pytest.mark.parametrize(
@@ -52,12 +55,22 @@ LATE_UPDATE = [*CONVERGED, final_read("n1", 3), final_read("n2", 2)]
         pytest.param([*CONVERGED, final_read("n1", 3), final_read("n2", 1)], "invalid", id="a node loses an update"),
         pytest.param([*LATE_UPDATE, final_read("n1", 2)], "invalid", id="a node goes back"),
         pytest.param(
+            [*CONVERGED, read("n1", 3), read("n2", 3), final_read("n1", 3), final_read("n2", 2)],
+            "invalid",
+            id="a node rolls back an update that all had",
+        ),
+        pytest.param(
             [*CONVERGED, read("n1", 3), read("n3", 2), final_read("n3", 3), final_read("n2", 2)],
             "invalid",
             id="the nodes never agreed",
         ),
         pytest.param(
-            [*CONVERGED, final_read("n3", 3), final_read("n2", 2)], "invalid", id="no node changed its result"
+            [*CONVERGED, final_read("n1", 3), final_read("n3", 2)], "invalid", id="stale node was not read before"
+        ),
+        pytest.param(
+            [update(7, "info", key="r2"), *CONVERGED, *DIVERGED_BEFORE, *LATE_UPDATE[-2:], *DIVERGED_AT_END],
+            "invalid",
+            id="another key has diverged all along",
         ),
         pytest.param(
             [*CONVERGED, update(4), final_read("n1", 4), final_read("n2", 2)], "invalid", id="acknowledged update"
@@ -76,8 +89,8 @@ def test_late_update_does_not_excuse_a_linearizable_store() -> None:
 
 
 def test_late_update_does_not_hide_that_another_key_has_diverged() -> None:
-    diverged = [update(7, "info", key="r2"), final_read("n1", 7, key="r2"), final_read("n2", None, key="r2")]
-    verdict = check_workload_history("register", make_history([*LATE_UPDATE, *diverged]), "stale reads", check)
+    history = make_history([update(7, "info", key="r2"), *LATE_UPDATE, *DIVERGED_AT_END])
+    verdict = check_workload_history("register", history, "stale reads", check)
     assert (verdict.verdict, verdict.key) == ("invalid", "r2")
 
 
@@ -85,3 +98,24 @@ def test_late_update_does_not_hide_a_broken_session_guarantee() -> None:
     goes_back = [update(7, key="r2"), update(8, key="r2"), read("n1", 8, key="r2"), read("n1", 7, key="r2")]
     verdict = check_workload_history("register", make_history([*goes_back, *LATE_UPDATE]), "sequential", check)
     assert (verdict.verdict, verdict.rule) == ("invalid", "monotonic-reads")
+
+
+@pytest.mark.parametrize(
+    "before, after, expected",
+    [
+        (([1], [1]), ([1, 2], [1]), "unknown"),
+        (([1], [1]), ([1, 2], [1, 3]), "invalid"),
+        (([1, 2, 3], [1, 3, 2]), ([1, 2, 3, 4], [1, 3, 2]), "invalid"),
+    ],
+)
+def test_late_update_does_not_hide_lists_that_have_forked(before, after, expected) -> None:
+    appends = [{**update(element, "info"), "f": "append"} for element in (1, 2, 3, 4)]
+    reads = [read("n1", before[0]), read("n2", before[1]), final_read("n1", after[0]), final_read("n2", after[1])]
+    history = make_history([*appends, *reads], "append")
+    assert check_workload_history("append", history, "stale reads", check).verdict == expected
+
+
+def test_totally_available_store_may_not_return_to_an_overwritten_value() -> None:
+    history = make_history([*CONVERGED, final_read("n1", 1), final_read("n2", 2)], "txn-rw-register")
+    consistency = parse_consistency_model("totally available read committed")
+    assert check_workload_history("txn-rw-register", history, consistency, check).verdict == "invalid"
