@@ -74,7 +74,7 @@ def test_batch_with_mostly_invalid_objects_is_abandoned_and_accepts_none_of_them
 
 @pytest.fixture
 def individual_checks(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
-    """Enables batch_small_keys for small histories, and collects the objects that are checked individually."""
+    """Enables batching for small histories, and collects the objects that are checked individually."""
     monkeypatch.setattr(batch_small_keys, "_MIN_TOTAL_OPS", 1)
     monkeypatch.setattr(batch_small_keys, "_OPS_PER_BATCH", 100)
     checked_objects: list[Any] = []

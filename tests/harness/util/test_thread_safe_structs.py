@@ -28,7 +28,7 @@ print(calls)
         ("disk.disk_fault_interface", "SyncCounts"),
         ("disk.disk_fault_interface", "TrapState"),
         ("process.rpc_server", "RpcReply"),
-        ("adapters.watchers", "WatchRequest"),
+        ("adapters.watch_stream_readers", "WatchRequest"),
         ("adapters.client_program.protocol", "Ready"),
         ("adapters.client_program.protocol", "Response"),
     ],
