@@ -72,8 +72,8 @@ HELP = """Find stale reads, lost updates and broken locks in replicated stores.
 Splitbrain starts a cluster, partitions its network and kills its nodes while clients use it, and then checks whether
 the recorded history is linearizable. To test your own store, you write one Python class.
 """
-# A command normally lives in the module of the same name. `try` is a Python keyword, so its module is `try_`.
-MODULE_OVERRIDES = {"try": "splitbrain.harness.commands.try_"}
+# A command normally lives in the module of the same name. `try` is a Python keyword, so its module is `try_adapter`.
+MODULE_OVERRIDES = {"try": "splitbrain.harness.commands.try_adapter"}
 
 EXIT_USAGE = 2
 EXIT_INTERRUPTED = 3

@@ -97,7 +97,7 @@ def check_workload_history(workload: str, events: Events, store_consistency: str
     # This store does not promise linearizability, so some anomalies, such as stale reads, may be allowed. Others are
     # never allowed, such as reading a value that nobody wrote. `verdict` covers only one key, so search the other
     # non-linearizable keys for such anomalies.
-    for other in check_remaining_invalid_keys(workload, events, verdict):
+    for other in explain_other_invalid_keys(workload, events, verdict):
         if other.rule in RULES_FORBIDDEN_AT_EVERY_LEVEL:
             return msgspec.structs.replace(other, operations=verdict.operations, per_key=verdict.per_key)
     # Some results are wrong under every consistency model, such as a wrong total of bank balances. The checker's
@@ -202,7 +202,7 @@ def _drop_overwritten_writes(events: Events) -> Events:
     return remaining
 
 
-def check_remaining_invalid_keys(workload: str, events: Events, verdict: Verdict) -> Iterator[Verdict]:
+def explain_other_invalid_keys(workload: str, events: Events, verdict: Verdict) -> Iterator[Verdict]:
     """Yields a verdict for each invalid key that `verdict` does not already explain.
 
     Different keys may reveal different bugs. At most `MAX_OTHER_KEYS` keys are checked.

@@ -24,7 +24,7 @@ from splitbrain.harness.analysis.consistency import (
     LEVELS_WITH_LINEARIZABLE_UPDATES,
     LINEARIZABLE,
     SESSION_CONSISTENCY_LEVELS,
-    check_remaining_invalid_keys,
+    explain_other_invalid_keys,
     promised_consistency,
 )
 from splitbrain.harness.analysis.failure_signature import mask_variable_parts
@@ -153,7 +153,7 @@ def _verdicts_of_other_keys(log: RunLog, workload: str, consistency: str, verdic
     events = log.history if consistency == LINEARIZABLE else drop_reads_before_heal(log.history)
     return [
         other
-        for other in check_remaining_invalid_keys(workload, events, verdict)
+        for other in explain_other_invalid_keys(workload, events, verdict)
         if other.verdict == "invalid" and other.rule
     ]
 

@@ -58,7 +58,7 @@ def list_adapter_classes(module: ModuleType) -> list[type[System]]:
     ]
 
 
-def list_workload_entries(module: ModuleType) -> list[object]:
+def list_workloads_of_adapters(module: ModuleType) -> list[object]:
     """Returns the items of the `workloads` attribute of every adapter class in a module."""
     return [entry for adapter in list_adapter_classes(module) for entry in _read_workloads_attribute(adapter)]
 
@@ -70,7 +70,7 @@ def _read_workloads_attribute(adapter: type[System]) -> list[object]:
 
 def list_declared_workloads(module: ModuleType) -> list[Workload]:
     """Returns the custom workloads in a module. They may be global variables, or be listed by an adapter class."""
-    values = {id(value): value for value in (*vars(module).values(), *list_workload_entries(module))}
+    values = {id(value): value for value in (*vars(module).values(), *list_workloads_of_adapters(module))}
     workloads = []
     for value in values.values():
         if isinstance(value, InvariantWorkload):

@@ -19,7 +19,7 @@ from splitbrain.harness.config.import_workload_file import (
     import_workload_file,
     list_adapter_classes,
     list_declared_workloads,
-    list_workload_entries,
+    list_workloads_of_adapters,
 )
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.workload import Workload
@@ -56,7 +56,7 @@ def register_adapter_workloads(path: Path) -> None:
     """Adds the workloads of an adapter's file, and of the files that it lists. Raises `UserWorkloadError`."""
     module = _load_workload_module(path, str(path))
     _register_workloads_of_module(module, path, str(path))
-    for entry in list_workload_entries(module):
+    for entry in list_workloads_of_adapters(module):
         if isinstance(entry, str) and entry.endswith(".py"):
             register_workload_file(str(path.parent / entry))
 

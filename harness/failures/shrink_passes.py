@@ -217,7 +217,7 @@ def _rename_trigger_node(time: FaultTime, new_names: dict[str, str]) -> FaultTim
 # --- Simplifying the simulated network, disk and clock parameters ---
 
 
-def propose_edits_to_reset_environment(scenario: Scenario) -> list[ScenarioEdit]:
+def propose_default_sim_parameters(scenario: Scenario) -> list[ScenarioEdit]:
     """Returns functions that each reset one simulator setting, such as the network delay, to its default."""
     defaults, conditions = Conditions(), scenario.conditions
     edits: list[ScenarioEdit] = []

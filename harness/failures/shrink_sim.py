@@ -293,7 +293,7 @@ class _SimulatedShrinker:
     def _run_removal_and_simplification_passes(self) -> None:
         """Removes as much as possible, and then simplifies the remaining environment, faults and operations."""
         self._repeat_until_unchanged(self._run_removal_passes)
-        self._apply_acceptable_edits(shrink_passes.propose_edits_to_reset_environment(self.best))
+        self._apply_acceptable_edits(shrink_passes.propose_default_sim_parameters(self.best))
         self._apply_acceptable_edits(shrink_passes.propose_edits_to_simplify_faults(self.best))
         for edits in shrink_passes.propose_edits_to_shorten_faults(self.best):
             self._apply_acceptable_edits(edits)

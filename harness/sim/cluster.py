@@ -38,8 +38,8 @@ from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.catalog import FAULT_TYPES, list_links_affected_by_fault
 from splitbrain.harness.faults.targets import resolve_targets
 from splitbrain.harness.sim.cluster_event_collector import SimulatedClusterListener
+from splitbrain.harness.sim.coverage.attach_coverage_counters import ClusterProbes
 from splitbrain.harness.sim.coverage.counters import Coverage
-from splitbrain.harness.sim.coverage.probes import ClusterProbes
 from splitbrain.harness.sim.env.admin_requests import find_newest_leader, schedule_membership_restore
 from splitbrain.harness.sim.env.clients import ClientContext, SimulatedClient
 from splitbrain.harness.sim.env.environment_parameters import Conditions

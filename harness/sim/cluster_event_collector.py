@@ -10,7 +10,7 @@ import msgspec
 
 from splitbrain.harness.cluster import ClusterReport, Completion, NodeEvent
 from splitbrain.harness.faults.kill import kill_node_within_raft_step
-from splitbrain.harness.sim.coverage.probes import CoverageListener
+from splitbrain.harness.sim.coverage.attach_coverage_counters import CoverageListener
 from splitbrain.harness.sim.env.fault_injection_primitives import SimulatedFault, SimulatedFaultContext, kill_node
 from splitbrain.harness.sim.env.host import NodeCodeError, SimulatedHost
 from splitbrain.harness.sim.invariants.guess_root_causes import explain_corrupt_log

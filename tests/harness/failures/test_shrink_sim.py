@@ -168,8 +168,8 @@ def test_remaining_nodes_keep_their_faults_and_clients_under_new_names() -> None
 def test_cluster_with_joining_nodes_is_tried_with_all_nodes_as_founders() -> None:
     scenario = generate_scenario(Plan(cluster="sim", nodes=3))
     grown = replace_scenario_fields(scenario, conditions=msgspec.structs.replace(scenario.conditions, founders=1))
-    assert [edit(grown) for edit in shrink_passes.propose_edits_to_reset_environment(grown)] == [scenario]
-    assert shrink_passes.propose_edits_to_reset_environment(scenario) == []
+    assert [edit(grown) for edit in shrink_passes.propose_default_sim_parameters(grown)] == [scenario]
+    assert shrink_passes.propose_default_sim_parameters(scenario) == []
 
 
 def test_operations_and_faults_after_the_end_of_a_shortened_run_are_removed() -> None:

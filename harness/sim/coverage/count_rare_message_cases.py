@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from splitbrain.harness.sim.coverage.probe_state import TrackedCluster, TrackedNode
+from splitbrain.harness.sim.coverage.tracked_cluster_state import TrackedCluster, TrackedNode
 from splitbrain.harness.sim.invariants.shadow_state import highest_value_reached_by_quorum, voter_groups
 from splitbrain.raftnode.messages import (
     AppendEntries,

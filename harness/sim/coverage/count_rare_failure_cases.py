@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from splitbrain.harness.cluster import OperationAttempt
-from splitbrain.harness.sim.coverage.probe_state import TrackedCluster, TrackedNode
+from splitbrain.harness.sim.coverage.tracked_cluster_state import TrackedCluster, TrackedNode
 from splitbrain.harness.sim.env.admin_requests import is_leader
 from splitbrain.raftnode.messages import SaveSnapshot, Send, VoteReply
 from splitbrain.raftnode.replica import FOLLOWER, LEADER

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from splitbrain.harness.sim.coverage.probe_state import TrackedCluster, TrackedNode
+from splitbrain.harness.sim.coverage.tracked_cluster_state import TrackedCluster, TrackedNode
 from splitbrain.raftnode.replica import CANDIDATE, FOLLOWER, LEADER, PRE_CANDIDATE, Core
 
 EventFields = dict[str, Any]
