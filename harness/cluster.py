@@ -140,8 +140,9 @@ class Trigger(msgspec.Struct, frozen=True):
     """
 
     on: str
-    # Occurrences of the event are counted from the start of the run. A trigger that ends a fault fires only while that
-    # fault is active. If the nth occurrence comes earlier, the trigger waits for the next one during the fault.
+    # The trigger fires at the nth occurrence of the event `on`, counted from the start of the run. A trigger that ends
+    # a fault cannot fire before the fault has started. If the nth occurrence is too early for that, the trigger waits
+    # for the next one during the fault.
     nth: int = 1  # For example, with `nth=2` the trigger fires the second time that the event occurs.
     after: int = 0  # `after` is the delay after the event, in nanoseconds.
     # The deadline for the event, in nanoseconds since the start of the run. With 0, the trigger waits for as long as
@@ -208,7 +209,8 @@ class FaultProgress(msgspec.Struct, frozen=True):
 
     fault: str  # `fault` is the id of the fault.
     phase: FaultPhase
-    # In nanoseconds. A cluster reports its own clock's time, which the run loop converts to time since the run began.
+    # When the fault reached this phase, in nanoseconds. The cluster reports the time on its own clock, and the run loop
+    # converts that to the time since the run began.
     at: int
     resolved: dict[str, Any] = {}  # `resolved` holds the actual nodes and links behind targets such as "leader".
     # Details for the report, such as measurements of the fault's effect, or the reason why the fault was skipped.
@@ -294,8 +296,8 @@ VIRTUAL_TIME = ClusterTiming(
 class ClusterCapabilities(msgspec.Struct, frozen=True):
     """Describes what a kind of cluster can guarantee and observe.
 
-    The harness also needs this information while no cluster is running: to plan a run, and to analyze it afterwards. So
-    `cluster_capabilities` looks it up by the name of the kind of cluster, and not on a `Cluster` object.
+    To get this information, pass the name of the kind to `cluster_capabilities`. No running cluster is needed, because
+    the harness also uses the information to plan a run and to analyze it afterwards.
     """
 
     # If set, running the same scenario again gives exactly the same run, on every machine.
@@ -362,7 +364,7 @@ class Cluster(Protocol):
         """Selects the kinds of node events that `poll` must report. By default, `poll` reports all kinds."""
 
     def submit(self, request: OperationRequest) -> None:
-        """Starts an operation without blocking. Each worker has at most one operation in flight.
+        """Starts an operation without blocking. Each client has at most one operation in flight.
 
         Every client is assigned to one node, and stays on that node's side of every partition. So both sides of a
         partition receive requests.

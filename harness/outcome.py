@@ -13,7 +13,7 @@ class Outcome(StrEnum):
 
 
 class Check(StrEnum):
-    """The check that produced a finding. A finding is one reason for a run's outcome. The values are saved in files."""
+    """Names the check that contributed to a run's outcome. The strings of this enum are saved in files."""
 
     HISTORY = "history"  # A workload's history breaks the consistency model of the store.
     INVARIANT = "invariant"  # A node broke an invariant of Raft.

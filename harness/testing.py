@@ -256,7 +256,8 @@ class ClusterUnderTest:
         first.
         """
         if self._workload.invariants is not None:
-            # With user-defined invariants, values are never turned into text, so there is nothing to restore.
+            # This method undoes the conversion of values to text. Workloads with user-defined invariants skip that
+            # conversion, so their values are already correct.
             return value
         if isinstance(value, list | tuple):
             return [self._restore_original_element(element) for element in value]

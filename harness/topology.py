@@ -41,7 +41,7 @@ class RoleLayout(msgspec.Struct, frozen=True):
 
     @property
     def limits_outages(self) -> bool:
-        """Returns whether faults must keep some of the role's nodes running."""
+        """Returns whether faults must leave at least one node of this role (such as `db` or `cache`) running."""
         return self.max_nodes_down < len(self.nodes)
 
 

@@ -76,8 +76,9 @@ class Got(msgspec.Struct, frozen=True):
 
         - The operation was executed, the request was invalid, or the node reported an internal error.
         - A membership change failed because a new node did not catch up.
-        - The node claims that a timed-out write certainly had no effect. Only a buggy node claims that, because the
-          write could still be committed. A successful retry would hide this bug from the checker.
+        - A buggy node claims that a timed-out write certainly had no effect, although the write could still be
+          committed. If the client retried and succeeded, the history would show a success, and the checker would never
+          see the false claim.
         """
         if self.status == 504:
             return self.error == "not-caught-up" or (self.definite and method != "GET")
@@ -106,7 +107,10 @@ def understood(node: str, status: int, content: bytes, location: str = "", membe
 
 
 def carry_out(plan: Plan[T], send: Callable[[Try], Got], sleep: Callable[[float], None]) -> T:
-    """Runs a `Plan` generator to its end: sends each request and sleeps for each pause. Returns the plan's result."""
+    """Runs `plan`, a generator that yields HTTP requests to send and pauses to sleep for.
+
+    The result of each request is passed back into the generator. Returns the generator's return value.
+    """
     last_result: Got | None = None
     try:
         while True:

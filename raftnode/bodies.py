@@ -304,8 +304,8 @@ class MemberFound(msgspec.Struct, frozen=True):
     `vote` is true for a voter. During a membership change, `old_vote` is true for a voter of the old configuration.
     Both are false for a learner.
 
-    `incarnation` is the id of the member's data directory, or empty if that is not known yet. A node that loses its
-    disk gets a new data directory. The ids then no longer match, so the node must rejoin under a new node id.
+    `incarnation` identifies the member's data directory, or is empty if that is not known yet. A node that loses its
+    disk gets a new incarnation. The cluster then no longer recognizes the node, which must rejoin under a new `id`.
     """
 
     id: str
@@ -340,8 +340,8 @@ class Status(msgspec.Struct, frozen=True):
     build: str
     pid: int
     leader_since_ms: int | None
-    # The time since the leader last heard from a majority. If the leader has been waiting even longer for a disk write,
-    # this is that waiting time instead.
+    # The time since the leader last heard from a majority, or the age of its oldest unfinished disk write, whichever is
+    # larger. A leader steps down if either time gets too long.
     last_quorum_ms: int | None
     snapshot: int  # the last log index in the node's newest durable snapshot, or 0 without a snapshot
     first: int  # the first index in the node's log; a snapshot covers the earlier entries

@@ -133,7 +133,8 @@ def add_data_directory_ids(configuration: Configuration, reported: dict[str, int
     `reported` maps member names to ids. An id that the configuration already has is never replaced.
     """
     members = {member.id: member for member in configuration.members}
-    # `reported` may also hold the cluster id and the session limit, which are stored as fake members (see `SETTINGS`).
+    # `reported` may also hold two settings: the cluster id and the session limit. A configuration stores each setting
+    # as an extra item in its member list (see `SETTINGS`), so this loop adds the settings too.
     for node_id, incarnation in reported.items():
         member = members.get(node_id, Member(node_id))
         if not member.incarnation:
@@ -147,5 +148,6 @@ def _collect_members(sources: Iterable[Configuration], node_ids: Iterable[str]) 
     for source in sources:
         for member in source.members:
             members.setdefault(member.id, member)
-    # Also keep the cluster id and the session limit, which are stored as fake members (see `SETTINGS`).
+    # A configuration also stores the cluster id and the session limit as items in its member list (see `SETTINGS`).
+    # Include those items in the result.
     return tuple(members[node_id] for node_id in dict.fromkeys((*node_ids, *SETTINGS)) if node_id in members)

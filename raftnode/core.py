@@ -102,12 +102,13 @@ def recover(
 
     - `configuration` applies until the log contains a configuration. It is empty for a node that joins a cluster.
     - `draw_timeout(term, attempt)` returns an election timeout in nanoseconds.
-    - `entries` are the log entries after `base`, and `loaded` is the node's snapshot, if it has one.
+    - `entries` is the node's log, and `base` describes the entry just before the first of them.
+    - `loaded` is the node's snapshot, if it has one.
     - `life` counts how often the node has started. It keeps request ids unique across restarts, so that a reply from
       before a restart is not mistaken for a reply to a new request.
     - `incarnation` is the id of the data directory, or 0 for none.
-    - `promised` is how many nanoseconds the node must wait before it votes. A leader's lease from before the restart
-      may still be running until then.
+    - `promised` is a delay in nanoseconds. The node must not vote during this delay, because a leader may still hold a
+      lease that the node granted before the restart.
     """
     no_vote_period_ns = rules.patience(limits.election_min, limits.sticky, limits.lease_drift)
     core = Core(id, limits, rules, machine, draw_timeout, incarnation, no_vote_period_ns)
@@ -295,7 +296,10 @@ def _accept_peer(core: Core, peer: str, incarnation: int) -> bool:
 
 
 def _accept_leader(core: Core, message: AppendEntries | InstallSnapshot | TimeoutNow) -> bool:
-    """Checks whether to accept the sender as leader. The sender may have lost its disk or belong to another cluster."""
+    """Returns whether to accept the sender of a message as leader.
+
+    A sender is refused, with a warning, if it appears to have lost its disk or to belong to another cluster.
+    """
     known_incarnation = core.known.get(message.leader, 0)
     if message.incarnation == known_incarnation:
         return True
@@ -314,7 +318,10 @@ def _accept_leader(core: Core, message: AppendEntries | InstallSnapshot | Timeou
 
 
 def _report_ignored_peer(core: Core, peer: str, incarnation: int, reason: str) -> None:
-    """Warns that this node ignores a peer's messages. Warns only once for the same peer and data directory."""
+    """Warns that this node ignores a peer's messages.
+
+    The warning is not repeated for each message. It is repeated only if the peer's disk has been replaced since.
+    """
     if core.ignored_peers.get(peer) != incarnation:
         core.ignored_peers[peer] = incarnation
         emit_protocol_event(core, "ignored", term=core.term, peer=peer, why=reason)

@@ -74,7 +74,8 @@ def on_leader_disconnected(core: Core, now: int) -> None:
     limits = core.limits
     if limits.hint and limits.pre_vote and not limits.lease_drift and core.role == FOLLOWER:
         _set_leader(core, "")
-        # Wait for one to three times the configured delay, at random, so that the followers do not all start at once.
+        # Start the pre-vote after a random delay of one to three times `limits.hint`. The randomness keeps the
+        # followers from all becoming candidates at once.
         span_ns = limits.election_max - limits.election_min + 1
         early_at = now + limits.hint + 2 * limits.hint * (core.election_timeout_ns - limits.election_min) // span_ns
         core.election_at = max(min(core.election_at, early_at), core.bound_until)
@@ -278,8 +279,8 @@ def _become_leader(core: Core, now: int) -> None:
 def check_quorum(core: Core, now: int) -> None:
     """Steps down if the leader has not heard from a quorum for too long, or if its disk hangs (thesis 6.2).
 
-    Such a leader may already have been replaced. If not, it cannot commit entries, but its heartbeats could keep the
-    other nodes from electing a new leader.
+    Such a leader may already have been replaced. If not, it may be unable to commit entries, while its heartbeats keep
+    the other nodes from electing a new leader.
     """
     core.quorum_contact_at, reason = last_quorum_and_disk_contact(core, now)
     limit_ns = core.limits.check_quorum
@@ -292,12 +293,14 @@ def check_quorum(core: Core, now: int) -> None:
 
 
 def last_quorum_and_disk_contact(core: Core, now: int) -> tuple[int, str]:
-    """Returns (time, reason) for deciding whether the leader must step down.
+    """Returns (time, reason), which the leader uses to decide whether to step down.
 
-    The leader needs both a quorum and a working disk. So the time is the last contact with a quorum, or the start of
-    the oldest unfinished disk write if that is earlier. It is in nanoseconds and never decreases.
+    The time is in nanoseconds and never decreases. It is the earlier of these two:
 
-    The reason is a log message that blames either the quorum or the disk.
+    - the leader's last contact with a quorum;
+    - the start of the leader's oldest unfinished disk write, if there is one.
+
+    The reason is the message to log if the leader steps down. It says whether the quorum or the disk is to blame.
     """
     contacts = {peer: progress.contact_at for peer, progress in core.progress.items()}
     contacts[core.id] = now

@@ -69,7 +69,8 @@ class EventFile:
         self._max_unread_bytes = sys.maxsize
         self._first_event_ns = 0  # the time of the oldest buffered event, or 0 if none is buffered
         self._pending = bytearray()  # bytes that the file has not accepted yet
-        self._is_late = False  # True after the node has warned the reader that event lines may be dropped
+        # True after the node has warned, in the event log itself, that later lines may be dropped.
+        self._is_late = False
         if not path:
             return
         # Reopen even /dev/stdout. Setting O_NONBLOCK on the inherited descriptor would affect other processes.
@@ -125,7 +126,7 @@ class EventFile:
 
 
 def _get_max_unread_bytes(pipe: int) -> int:
-    """Returns how many unread bytes the pipe may hold before the node warns its reader that events may be dropped.
+    """Returns how many unread bytes may pile up in the event log's pipe before the node warns of dropped events.
 
     The warning goes through the same pipe, so it must be written while there is still room. Small writes can fill a
     pipe long before it reaches its nominal capacity. So on Linux, the limit is a quarter of that capacity.

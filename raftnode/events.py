@@ -6,7 +6,7 @@ The server writes all lines from one iteration of its event loop in one call. So
 mixing up their lines.
 
 An event is written before its effects reach the disk or a peer. So `kill -9` cannot lose an event whose effects are
-visible to others, unless the reader of a pipe has fallen behind.
+visible to others. There is one exception: if the output is a pipe and that pipe is full, events can be lost.
 
 Most events come from the Raft logic. The server adds `ready`, `torn-tail` and `stopping`, and `event_log_writer.py`
 adds warnings about missing lines.

@@ -33,8 +33,8 @@ MAX_PIPELINED_REQUESTS = 32  # reading pauses while a connection has more reques
 MAX_BUFFERED_BYTES = 256 * 1024 * 1024
 MAX_CONTENT_LENGTH_DIGITS = 18
 BACKLOG = 1024
-# The node accepts at most this many connections per iteration of the event loop. The limit is low because a single new
-# client can trigger this many `accept` calls, and all but one are then wasted.
+# The node listens on this many duplicates of its socket, and each accepts one connection per iteration of the event
+# loop. Keep the number low: a single new client wakes all duplicates, and all but one call `accept` in vain.
 ACCEPTS_PER_ITERATION = 4
 
 _STATUS_LINES = {
@@ -190,8 +190,9 @@ class RequestReader:
         self._body_parts: list[bytes] = []
         self._body_bytes = 0
         self._parsed_header_bytes = 0  # the total size of the URL and the headers parsed so far
-        # The approximate size of the unfinished headers or trailers, in bytes, for enforcing the size limit. It
-        # includes only socket reads that consist entirely of header bytes.
+        # Roughly how many bytes of unfinished HTTP headers or trailers have arrived. Used to enforce the size limit. A
+        # chunk from the socket is not counted if the headers start or end inside it, because it may also hold other
+        # data.
         self._fed_header_bytes = 0
 
     def on_url(self, part: bytes) -> None:
@@ -410,7 +411,8 @@ class ClientConnection(asyncio.Protocol):
         if self._is_write_blocked:
             return waited_seconds > SLOW_CLIENT_TIMEOUT_SECONDS
         if self._pending_token:
-            return False  # The client is waiting for the node, and the node times out such requests itself.
+            # Keep the connection open while the node is working on the client's request. That work has its own timeout.
+            return False
         if self._reader.in_request:
             return waited_seconds > SLOW_CLIENT_TIMEOUT_SECONDS
         return waited_seconds > IDLE_TIMEOUT_SECONDS

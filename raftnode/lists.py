@@ -30,8 +30,8 @@ class Grown:
     def __init__(
         self, head: list[Any], full_chunks: tuple[list[Any], ...] = (), tail: list[Any] | None = None, size: int = 0
     ) -> None:
-        # The elements that the list had before the first append. One plain list is enough for them, because a single
-        # request or snapshot part cannot hold very many.
+        # The elements that the list had before the first append. They are not split into chunks. They all came from one
+        # request or one piece of a snapshot, and both have a size limit, so this list is never huge.
         self._head = head
         self._full_chunks = full_chunks
         self._tail = tail or []

@@ -4,8 +4,8 @@ The state machine is deterministic: the same entries in the same order produce t
 every replica. It must therefore never use a clock, randomness or the iteration order of a set.
 
 A transaction (`POST /txn`) or a batch (`POST /batch`) is a single log entry that is evaluated when it is applied, so
-neither another client nor a crash can separate its parts. `bodies.MAX_OPERATIONS` limits its length, which keeps the
-steps of the core short.
+neither another client nor a crash can separate its parts. `bodies.MAX_OPERATIONS` limits the number of parts, so that
+applying one entry cannot block the node for long.
 """
 
 from __future__ import annotations
@@ -114,8 +114,8 @@ def cached_answer(session: Session, sequence: int, proposed: bool) -> Answer | N
     Returns None for a new request. A session stores only its last response, so a retry of an older request gets an
     error.
     """
-    # `proposed` means that the leader has not logged the request yet. That is too early to detect a retry, because the
-    # original request may be in the log without having been applied.
+    # `proposed` is true when the leader has only just received the request. Do not look for a retry at that stage. The
+    # first copy of the request may not have been applied yet, so the session would not show it.
     if proposed or sequence > session.sequence:
         return None
     if sequence == session.sequence and session.answer is not None:
@@ -170,9 +170,10 @@ def _execute_txn(data: SortedStore, txn: Txn, index: int) -> Answer:
 
 
 def _execute_in_order(data: SortedStore, operations: Sequence[Operation], index: int, *, atomic: bool) -> Answer:
-    """Executes the operations of a batch or transaction in order.
+    """Executes the operations of a batch or transaction in order, and returns their results.
 
-    All of them are rolled back if their results are too large. If `atomic` is true, a type error rolls them back too.
+    If the results are too large, undoes all operations and returns an error. If `atomic` is true, the same happens when
+    an operation finds a value of the wrong type, such as an append to a number.
     """
     undo_log: list[tuple[str, bool, Value]] = []
     results: list[Value] = []
@@ -253,7 +254,10 @@ def session_limit(entry_limit: int, local_limit: int) -> int:
 
 
 def recreate_expired_session() -> Session | None:
-    """Returns None, because recreating an expired session could cause a retry to be applied twice (thesis 6.3)."""
+    """Returns None, which means that a request with an expired session is rejected (thesis 6.3).
+
+    A recreated session would not remember earlier requests, so a retry could be applied twice.
+    """
     return None
 
 
@@ -340,8 +344,8 @@ def apply(machine: Machine, state: State, entry: Entry, index: int, local_limit:
     if type(command) is Register:
         entry_limit = 0
         if identity is not None:
-            # An entry that opens a session needs no sequence number. The leader stores the maximum number of sessions
-            # in that field instead.
+            # An entry that opens a session needs no sequence number. So the leader reuses `identity.sequence` to store
+            # the maximum number of sessions.
             entry_limit = identity.sequence
         return _open_session(state, index, machine.session_limit(entry_limit, local_limit))
     if identity is None:

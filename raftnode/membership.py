@@ -9,7 +9,10 @@ Each step of a change is a log entry, which takes effect as soon as it is in the
 Adding or removing a single voter takes the same steps, so there is only one algorithm to get right.
 
 A leader that is being removed steps down only once C_new is committed, and does not count towards the majority of C_new
-(thesis 4.2.2). A node may start elections until it knows that its removal is committed, because it may be needed.
+(thesis 4.2.2).
+
+Until a node knows that its removal is committed, it may start elections. The cluster may still need that node as
+leader.
 
 A node also handles messages from nodes outside its configuration, because its own log may be out of date.
 """
@@ -190,7 +193,7 @@ def _record_incarnations(core: Core) -> None:
     recorded = config.recorded_incarnations(core.configuration)
     names = (*core.configuration.voters, *config.SETTINGS)
     unrecorded = {name: reported[name] for name in names if name in reported and name not in recorded}
-    # No known data directory id will be missing from the log after the append below.
+    # The leader need not call this function again for now, because the next lines append everything in `unrecorded`.
     core.has_unrecorded_ids = False
     if unrecorded:
         _append_configuration(core, config.add_data_directory_ids(core.configuration, unrecorded))

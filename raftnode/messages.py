@@ -181,6 +181,7 @@ class Snapshot(msgspec.Struct, frozen=True, gc=False, array_like=True):
 # --- peer messages (figure 2) -----------------------------------------------------------------------------------------
 # Many requests carry a counter named `round`, and the reply repeats it. That lets the sender tell a reply to its latest
 # request from a delayed reply to an earlier one.
+
 # In every message but ReadIndexReply, the second field names the sender; `wire.py` relies on that.
 
 
@@ -205,8 +206,8 @@ class VoteReply(msgspec.Struct, frozen=True, gc=False, tag="voted", array_like=T
     pre: bool
     round: Count
     incarnation: Count = 0  # Identifies the voter's data directory.
-    # Normally 0. If the candidate has been removed from the cluster, this is the log index of a committed configuration
-    # without the candidate.
+    # Tells a candidate that it has been removed from the cluster. The value is the log index of a committed
+    # configuration without the candidate, or 0 if the voter knows of no such removal.
     excluded: Count = 0
 
 
@@ -541,7 +542,8 @@ class Persist(msgspec.Struct, frozen=True, gc=False):
     - `number` identifies the write. The first write after a start is number 1.
     - `entries` replace the log from index `first` on. Without entries, the log is only truncated.
     - If `first` is 0, only the term and the vote are written.
-    - `anew` is true if a snapshot has replaced the whole log before `first`.
+    - `anew` is true if the node has discarded its whole log in favor of a snapshot. The new log starts at index
+      `first`.
     """
 
     number: int
@@ -630,7 +632,8 @@ class Limits(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True):
     pre_vote: bool = True  # Run a pre-vote before each election (thesis 9.6).
     sticky: bool = True  # Withhold votes while a leader is alive (thesis 4.2.3).
     # The maximum clock drift between nodes, in parts per million. A nonzero value enables lease reads (thesis 6.4.1).
-    # Leases allow stale reads if clocks drift more than `lease_drift`, or stop while a machine is suspended.
+    # Such reads can wrongly return stale data if a clock drifts more than this, or stops while its machine is
+    # suspended.
     lease_drift: int = 0
     # Speeds up failover. A follower whose connection to the leader breaks does not wait for its election timeout, but
     # starts a pre-vote after 1 to 3 times this delay. 0 disables that.
@@ -652,7 +655,7 @@ class Limits(msgspec.Struct, frozen=True, gc=False, forbid_unknown_fields=True):
     kept_bytes: int = 16 * 1024 * 1024
     # The most entries applied in one step. The limit keeps a long replay of the log from delaying heartbeats.
     apply_entries: int = 10_000
-    # The maximum size of the entries applied per event. At least one entry is applied, however large it is.
+    # The most bytes of log entries that the node applies in one go. At least one entry is applied, however large it is.
     apply_bytes: int = 2 * 1024 * 1024
     snapshot_part: int = 256 * 1024  # The approximate size of a snapshot part, on disk and on the wire.
     snapshot_window: int = 16  # The most snapshot parts in flight to one follower.

@@ -71,7 +71,7 @@ def apply_skips_one(applied: int, end: int) -> Sequence[int]:
 @similar_public_bugs("rqlite/rqlite#536, etcd-io/etcd#14571")
 @planted(36, RAFT.indexes_to_apply)
 def nondeterministic_apply(applied: int, end: int) -> Sequence[int]:
-    """Applies entries that are committed together in reverse, so the order differs between nodes."""
+    """Applies each batch of newly committed entries backwards. Nodes form different batches, so their orders differ."""
     return range(end, applied, -1)
 
 
@@ -254,8 +254,9 @@ def txn_in_two_entries(entry: Entry) -> tuple[Entry, ...]:
         return (entry,)
     first, rest = txn.then[:1], txn.then[1:]
     other_compares = tuple(compare for compare in txn.compares if compare.key != first[0].key)
-    # This bug splits a transaction into two log entries, and the client's response comes from the second. The response
-    # needs one result per operation, or the node crashes. So a read stands in for the operation in the first entry.
+    # This bug moves the first operation of a transaction into a log entry of its own. The client's response is built
+    # from the second entry, and the node crashes if the response has a result too few. So the second entry gets a dummy
+    # read in place of the moved operation.
     second = Txn(other_compares, (Get(first[0].key), *rest), txn.otherwise)
     return (Entry(entry.term, Txn(txn.compares, first)), Entry(entry.term, second, entry.identity))
 

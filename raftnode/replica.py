@@ -82,26 +82,28 @@ class FollowerProgress:
     commit_sent: int = 0
     round_sent: int = 0
     round_acked: int = 0  # The latest heartbeat round that the follower has acknowledged in this term.
-    # How long this follower refuses to vote after each heartbeat. The leader's lease must end before a majority can
-    # vote again.
+    # How long this follower refuses to vote after each heartbeat. The leader computes its lease from these periods, so
+    # that the lease ends before a majority could elect another leader.
     no_vote_period_ns: int = 0
     contact_at: int = 0  # The time of the follower's last reply, in nanoseconds.
     incarnation: int = 0  # The id of the follower's data directory, or 0 if it has not reported one.
 
     # The snapshot that is being sent, because the entries that the follower needs have been compacted.
     snapshot: Snapshot | None = None
-    # Snapshots are sent in parts, counted from 0. This is the part that the follower needs next. Until the follower has
-    # replied, the value is one past the last part.
+    # The number of the snapshot part that the follower needs next, counted from 0. A value just past the last part
+    # means that the leader has no part to send, and must ask the follower what it needs.
     offset: int = 0
-    # The next snapshot part to send. For example, with `offset` 2 and `next_part` 5, parts 2 to 4 are in flight.
+    # The number of the next snapshot part to send. The parts from `offset` up to, but excluding, this one are in
+    # flight.
     #
-    # While the leader waits to hear which part the follower needs, the value is the number of parts plus 1.
+    # To ask which part the follower needs, the leader sends an extra, empty part after the last real one. That extra
+    # part advances this counter too.
     next_part: int = 0
     # Detects lost snapshot parts. This is the sequence number of the first heartbeat sent after the latest parts. If
     # the follower replies to that heartbeat without having acknowledged the parts, the leader sends them again.
     part_round: int = 0
-    # A follower that is receiving a snapshot will next need the entries after it. This is the snapshot's last index,
-    # and the leader does not discard later entries. It is 0 if no entries are kept for this follower.
+    # The last log index in the snapshot that this follower is catching up from, or 0 if there is none. The leader keeps
+    # all later log entries, because the follower will need them next.
     retain_log_from: int = 0
 
     # If the follower rejects an entry that it had acknowledged, it may have lost data. To make sure, the leader sends
@@ -184,7 +186,7 @@ class Core:
     limits: Limits
     rules: Rules
     machine: Machine
-    # Returns a random election timeout for a (term, attempt). The core has no other source of randomness.
+    # Called as `draw_timeout(term, attempt)` to get a random election timeout. The Raft logic uses no other randomness.
     draw_timeout: Callable[[int, int], int]
     incarnation: int = 0  # Identifies this node's data directory, or 0 if the node reports none.
     # After hearing from a leader, this node refuses to vote for this long, so that the leader can safely serve reads
@@ -201,10 +203,11 @@ class Core:
     # Maps each node's name to the recorded id of its data directory. A node that reports a different id has lost its
     # disk. The cluster-wide settings are stored here too, under special keys (`SETTINGS` in `configuration.py`).
     known: dict[str, int] = field(default_factory=dict)
-    # True if the log may still lack the cluster id, the session limit, or the id of a voter's data directory.
+    # True if the leader may have to append a configuration entry that records missing information: the cluster id, the
+    # session limit, or the id of a voter's data directory.
     has_unrecorded_ids: bool = False
-    # The peers that this node ignores because they lost their disk or belong to another cluster. The values are their
-    # data directory ids. They are kept so that the node logs only one warning per peer and directory.
+    # The peers that this node ignores because they lost their disk or belong to another cluster. Maps each peer's name
+    # to the id of its data directory. The node uses this dict to avoid repeating its warning about a peer.
     ignored_peers: dict[str, int] = field(default_factory=dict)
 
     # Persistent state (figure 2), which `Persist` effects write to disk.
@@ -271,8 +274,8 @@ class Core:
     first_of_term: int = 0  # The index of this term's no-op entry.
     heartbeat_at: int = 0
     leader_since: int = 0
-    # When the leader last heard from a quorum. If a disk write has been pending for longer, this is the write's start
-    # time.
+    # The earlier of two times: the leader's last contact with a quorum, and the start of its oldest unfinished disk
+    # write. The leader steps down if this time is too long ago.
     quorum_contact_at: int = 0
     quorum_check_at: int = 0  # The earliest time at which the leader might have to step down for lack of a quorum.
     match_changed: bool = False  # A match index has changed since `advance_commit_index` last ran.
@@ -312,7 +315,7 @@ class Core:
 
 
 def get_disk_write_to_await_before_sending(core: Core, kind: str) -> int:
-    """Returns the number of the disk write that must be durable before a message of this kind may be sent."""
+    """Returns the sequence number of the disk write that must be durable before a message of type `kind` is sent."""
     return core.rules.required_persist(kind, core.issued, core.dirty)
 
 
@@ -441,8 +444,8 @@ def _switch_configuration(core: Core, configuration: Configuration) -> None:
     if core.removed_at and core.configured_at > core.removed_at:
         core.removed_at = 0
         core.problems.pop(core.id, None)
-    # Stop reporting problems of nodes that have left the cluster. Keep this node's own problem, because that may be the
-    # message that this node was removed.
+    # Drop the operator warnings about nodes that have left the cluster. Keep any warning about this node itself,
+    # because that warning may tell the operator that this node was removed.
     members = {core.id, *everyone(configuration)}
     core.problems = {node_id: problem for node_id, problem in core.problems.items() if node_id in members}
     core.voter_sets = core.rules.voter_sets(configuration)

@@ -82,10 +82,10 @@ def propose_command(core: Core, request: Request, command: Command) -> None:
 
 
 def _find_cached_answer(core: Core, identity: Identity | None) -> Answer | None:
-    """Returns the stored response to a retried request, or None. On a correct node, the result is always None.
+    """Looks up the stored response to a retried request. Only a deliberately buggy node ever finds one here.
 
-    This runs before the request is added to the log, which is too early to detect retries reliably. The function exists
-    only so that a deliberate bug can make that mistake.
+    A correct node returns None, and detects the retry later, when it applies the request. Checking now would miss a
+    retry whose first copy is in the log but not yet applied.
     """
     if identity is None:
         return None

@@ -126,20 +126,22 @@ def is_same_incarnation(recorded_id: int, reported_id: int) -> bool:
 
 
 def may_follow_leader(recorded_id: int, reported_id: int, local_cluster_id: int, leader_cluster_id: int) -> bool:
-    """Checks whether to follow a leader that might have lost its disk or belong to another cluster.
+    """Returns False if a leader appears to have lost its disk or to belong to another cluster.
 
-    A node that loses its disk gets a new data directory id. `reported_id` is the directory id that the leader sent, and
-    `recorded_id` is the id that this node has on record for the leader. 0 means unknown.
+    A node that loses its disk gets a new data directory id. So a lost disk shows as a difference between `reported_id`,
+    which the leader sent, and `recorded_id`, which this node has on record for the leader. 0 means unknown.
     """
-    # If the directory ids match, the leader has not lost its disk, so follow it. A leader of an old release (9a751d1)
-    # sends no id and cannot be checked, so follow that leader too.
+    # Follow a leader that reports the expected id for its data directory, because it has not lost its disk. Also follow
+    # a leader that reports no id. It runs an old release (commit 9a751d1), and cannot be checked.
     if reported_id in {0, recorded_id}:
         return True
     if recorded_id:
-        # The leader has lost its disk. If its voters have lost theirs too, it may lack committed entries (figure 2).
+        # The leader has lost its disk. If it was elected by nodes that lost their disks too, it may lack committed
+        # entries (figure 2).
         #
-        # A wiped node also forgets the cluster id, and relearns it only by rejoining the cluster. So follow the leader
-        # only if it has the right cluster id. This node then just lacks the log entry that added the leader again.
+        # But the leader may also have been added to the cluster again, in a log entry that this node has not received
+        # yet. The cluster id tells the two cases apart: a wiped node forgets that id, and relearns it only by
+        # rejoining.
         return local_cluster_id == leader_cluster_id != 0
     # An unknown leader may have joined recently. Follow it, unless its cluster id shows that it leads another cluster.
     return local_cluster_id in {0, leader_cluster_id}
@@ -203,8 +205,8 @@ def may_remain_leader(last_contact: int, now: int, limit: int) -> bool:
 def last_contact(quorum_replied_at: int, disk_replied_at: int) -> int:
     """Returns the earlier of the last contact with a quorum and the last contact with the leader's own disk.
 
-    A leader needs both a quorum and its disk to commit entries. So a hung disk must make it step down, just like a lost
-    quorum (thesis 6.2; hashicorp/raft#503).
+    A leader with a hung disk cannot count its own copy of an entry, so it may be unable to commit. It must therefore
+    step down, just like a leader that has lost its quorum (thesis 6.2; hashicorp/raft#503).
     """
     return min(quorum_replied_at, disk_replied_at)
 
@@ -343,8 +345,8 @@ def leader_match_index(durable: int, _last_index: int) -> int:
 def quorum_index(quorum: Quorum, voter_sets: VoterSets, matches: Mapping[str, int], _leader: str) -> int:
     """Returns the highest log index that a quorum has stored (section 5.3).
 
-    The leader's copy counts like that of any other voter. So a leader that is being removed does not count towards the
-    majority of the new configuration (thesis 4.2.2).
+    The leader gets no special treatment. For example, a leader that is being removed is not a voter in the new
+    configuration, so its copy does not count towards that configuration's majority (thesis 4.2.2).
     """
     return quorum_value(quorum, voter_sets, matches)
 

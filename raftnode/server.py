@@ -183,7 +183,7 @@ class RunningNode:
     # This maps the id of each request to the connection that waits for the response.
     waiting_clients: dict[int, ClientConnection | ReadinessProbe] = field(default_factory=dict)
     traces: dict[int, RequestTrace] = field(default_factory=dict)  # the traces of open requests, by request token
-    # When each client request times out, as (deadline in nanoseconds, request id), earliest first.
+    # The deadlines of the client requests, earliest first. Each item is (deadline in nanoseconds, request id).
     timeouts: deque[tuple[int, int]] = field(default_factory=deque)
     last_token: int = 0
     # The request id of the leadership transfer that a leader starts before it shuts down, or None before that.

@@ -41,7 +41,10 @@ class ContentError(Exception):
 def encode_snapshot_parts(
     data: Mapping[str, Value], sessions: Mapping[str, SavedSession], target_bytes: int, max_bytes: int = MAX_PART_BYTES
 ) -> Iterator[bytes]:
-    """Yields parts of about `target_bytes`. A key-value pair is split only if its part would exceed `max_bytes`."""
+    """Encodes a snapshot's data and sessions, and yields the result in chunks of about `target_bytes`.
+
+    A chunk normally holds whole key-value pairs. A chunk that is larger than `max_bytes` is cut into smaller pieces.
+    """
     for kind, pairs in ((DATA, data), (SESSIONS, sessions)):
         for part in _encode_pairs(kind, pairs, target_bytes):
             if len(part) <= max_bytes:
@@ -133,8 +136,9 @@ def decode_snapshot_parts(parts: Iterable[bytes | memoryview]) -> tuple[SortedSt
                 sessions.update(_sessions_decoder.decode(part)[1])
             else:
                 pairs = _data_decoder.decode(part)[1]
-                # No single request can write this much data, so this piece of the snapshot holds a list that grew by
-                # appends. Store the list in chunks, so that further appends need not copy all of it.
+                # A piece of a snapshot gets this large only if it holds a huge value. Requests have a size limit, so
+                # that value must be a list that grew by many appends. Store the list in chunks, so that further appends
+                # need not copy all of it.
                 if len(part) > MAX_PART_BYTES:
                     _chunk_lists(pairs)
                 data.add_all(pairs)

@@ -54,8 +54,8 @@ def maybe_take_snapshot(core: Core) -> None:
     new_bytes = core.log.bytes_after(core.newest_snapshot_index)
     is_due = core.rules.is_snapshot_due(new_entries, new_bytes, limits.snapshot_entries, limits.snapshot_bytes)
     if is_due and is_sending_snapshot(core):
-        # Postpone the new snapshot until the log reaches a higher size limit. A follower is still receiving the current
-        # snapshot, and a new snapshot would make it start over. A slow follower might then never finish.
+        # A follower is still receiving the current snapshot, so let the log grow longer than usual before taking a new
+        # one. A new snapshot would make the follower start over, and a slow follower might then never finish.
         is_due = core.rules.is_snapshot_due(new_entries, new_bytes, *_limits_during_transfer(core))
     if is_due or core.snapshot_requested:
         _take_snapshot(core)
@@ -104,8 +104,8 @@ def _compact_log(core: Core) -> None:
     durable_index = 0
     if core.snapshot is not None:
         durable_index = core.snapshot.last.index
-    # Never discard entries that this node has yet to apply, because it reads them from the log. A snapshot received
-    # from the leader can cover such entries.
+    # Never discard entries that this node has yet to apply, because it reads them from the log. The snapshot's last
+    # index alone is not a safe limit: a snapshot received from the leader can be ahead of the applied index.
     index = min(core.rules.last_index_to_compact(durable_index, core.newest_snapshot_index), core.applied)
     log = core.log
     limits = core.limits
@@ -131,10 +131,13 @@ def _compact_log(core: Core) -> None:
 
 
 def _release_retained_entries(core: Core, base: int) -> None:
-    """Stops keeping old log entries for slow followers where possible, before the log is compacted up to `base`.
+    """Decides which followers may still delay the compaction of the log up to index `base`.
 
-    The leader keeps the entries after a snapshot while a follower catches up from that snapshot. The leader stops doing
-    so if the follower needs only entries after `base`, or if the log has grown too long.
+    A follower that catches up from a snapshot will need the entries after that snapshot, so the leader keeps them. The
+    leader stops waiting for the follower in two cases:
+
+    - The follower needs none of the entries that would be discarded.
+    - The log has grown too long.
     """
     max_entries, max_bytes = _limits_during_transfer(core)
     log = core.log
@@ -153,7 +156,8 @@ def _limits_during_transfer(core: Core) -> tuple[int, int]:
     """
     limits = core.limits
     factor = TRANSFER_GRACE_FACTOR
-    # This makes the byte limit at least as large as the snapshot.
+    # Raise the factor for a large snapshot, so that the log may grow to at least the snapshot's size during the
+    # transfer.
     if core.snapshot is not None:
         factor += core.snapshot.size // max(limits.snapshot_bytes, 1)
     return factor * limits.snapshot_entries, factor * limits.snapshot_bytes

@@ -175,7 +175,7 @@ def sync_after_recovery(files: Files, handle: int) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Storage:
-    """The functions on which crash safety depends, such as when to fsync and how to treat a corrupt record.
+    """The functions on which crash safety depends. For example, they decide when to fsync.
 
     They are fields so that a deliberately buggy version of the node can replace one of them.
     """
@@ -333,8 +333,9 @@ def _replay_segment(
 
 def _require_torn_tail(storage: Storage, replay: _Replay, data: memoryview, path: str, *, is_newest: bool) -> None:
     """Raises DamagedError unless the corrupt bytes are at the very end of the log, where a crash can tear a write."""
-    # Only one record is unsynced at a time, so the order in which the disk stores sectors does not matter. Damage
-    # before a valid record has a cause other than a crash, such as a flipped bit or a disk that lost synced data.
+    # Each record is synced before the next one is written. So a crash can damage only the last record, even if the disk
+    # reorders writes. If a valid record follows the damage, the cause is something else, such as a flipped bit or a
+    # disk that lost synced data.
     valid_offset = find_valid_record(
         storage.is_intact, data, replay.valid_size, BATCH_START_PATTERN, replay.header.salt
     )
@@ -604,8 +605,8 @@ def open_log(
 
     `incarnation` (the directory's id) and `salt` (for checksums) are stored if the directory is new.
 
-    `patience` is how many nanoseconds the node promises not to vote after a heartbeat. It is saved in the directory, so
-    that the node can keep this promise after a restart.
+    With leader leases, a node must not vote for `patience` nanoseconds after each heartbeat. This period is saved in
+    the directory, so that the node also waits after a restart.
 
     Raises:
         ForeignError: The directory belongs to another node or is in use.
@@ -619,7 +620,8 @@ def open_log(
     torn, size = _replay_segments(files, directory, storage, replay, loaded)
     if loaded is not None and loaded.snapshot.last.term > replay.hard_state.term:
         # The node crashed after it stored a snapshot, but before it stored the new term. Take the term from the
-        # snapshot. An empty vote is safe, because the node never sends a vote before the term is on disk.
+        # snapshot, and record that the node has not voted in that term. It cannot have voted, because it sends a vote
+        # only after the term is on disk.
         replay.hard_state = HardState(loaded.snapshot.last.term, "")
     base = _find_log_base(replay, loaded)
     handle = files.open(f"{directory}/{segment_file_name(replay.segments[-1].first_record)}")

@@ -59,10 +59,11 @@ class Load(Protocol):
 
 
 class TimeoutSampler:
-    """Picks random client timeouts around the means `operation_ms` and `attempt_ms`.
+    """Picks random client timeouts. Their averages are `operation_ms` per operation and `attempt_ms` per attempt.
 
     Some bugs show only if a client is still waiting for an old leader's response when a partition ends. With fixed
-    timeouts, all waiting clients would give up together, and often none would be left. Random timeouts avoid that.
+    timeouts, all clients would give up together, often before the partition ends. Random timeouts keep some clients
+    waiting.
     """
 
     def __init__(

@@ -43,9 +43,8 @@ class Violation(NamedTuple):
 class UserInvariants(Model):
     """A checker model that evaluates a workload's user-defined invariants on a history.
 
-    The final invariant applies only to each key's final read, but the history does not say which read that is. So this
-    model takes the last successful call of the workload's final `Read`, if it began after all updates of the key had
-    ended. An update without a response counts as ended when it was sent.
+    A workload can declare a `final_invariant`, which must hold when each key is read at the end of the run. The history
+    does not mark those final reads, so this model has to identify them.
     """
 
     name = MODEL_NAME
@@ -58,6 +57,8 @@ class UserInvariants(Model):
         final_reads: dict[Hashable, Op] = {}
         for key, operations in _group_by_key(history).items():
             updates = _select_updates(self._declaration, operations)
+            # A key's final read must begin after all its updates have ended. If several reads qualify, take the last.
+            # An update without a response counts as ended when it was sent.
             last_update = max((update.returned or update.invoked for update in updates), default=-1)
             for op in operations:
                 if op.f == self._declaration.final_read.name and op.type == OK and op.invoked > last_update:
@@ -106,8 +107,8 @@ class _Evaluator:
     def __init__(self, declaration: InvariantWorkload, final_positions: Collection[int]) -> None:
         self._declaration = declaration
         self._final_positions = final_positions
-        # `errors` and `unevaluated` have at most one item per invariant. The key is the name of the invariant's
-        # operation, or FINAL_INVARIANT.
+        # The two dicts below have at most one item per invariant. They are indexed by the name of the operation that
+        # the invariant checks, or by FINAL_INVARIANT for the invariant that is checked at the end of the run.
         self.errors: dict[str, InvariantError] = {}
         self.unevaluated = {
             name: f"the invariant of {name} was never evaluated, since no {name} succeeded"

@@ -21,8 +21,8 @@ ARGUMENT_ENCODER = msgspec.json.Encoder(decimal_format="number")
 class InvariantGenerator:
     """Generates the operations of a user-defined workload. Can retry an update if its outcome is unknown.
 
-    A key is replaced after a fixed number of completed operations. Generated operations are not counted, because many
-    are never sent while all clients are blocked. Counting those could replace a key before any client has used it.
+    After a fixed number of operations on a key have completed, the generator switches to a new key. Unsent operations
+    do not count. Otherwise, while all clients are blocked, the generator could drop a key that no client has used.
     """
 
     def __init__(self, seed: int, declaration: InvariantWorkload) -> None:

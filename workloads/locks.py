@@ -2,8 +2,9 @@
 
 Mutual exclusion is violated if an acquire succeeds while another holder has the lock.
 
-Normally, each operation names the lock's holder in its value, so any client can release the lock for that holder. A
-lock with fencing tokens is different: only the client that acquired it can release it.
+Normally, a holder is just a number that is passed to `acquire` and `release`. So one client can acquire a lock as
+holder 7, and another client can release it as holder 7. A lock with fencing tokens is different: only the client that
+acquired it can release it.
 """
 
 from __future__ import annotations

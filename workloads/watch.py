@@ -25,8 +25,8 @@ from splitbrain.workloads.workload import Workload
 WATCH_GUARANTEES = "ordered and complete watches"
 KEY_PREFIX = "watched."
 WATCHERS = (STEADY_WATCHER, RESUMING_WATCHER, JUMPING_WATCHER) = (0, 1, 2)
-# Use many keys, and change each only a few times. Some stores keep only the last value of a key, and their watches may
-# skip the earlier values. If keys changed often, such a watch could legally skip most events.
+# Use many keys, and change each only a few times. Some stores let a watch skip all but the latest change of a key. If
+# keys changed often, such a watch could skip most events, and a lost event would rarely be noticed.
 ACTIVE_KEYS = 12
 USES_PER_KEY = 4
 WATCH_PROBABILITY = 0.35
@@ -60,9 +60,9 @@ class WatchGenerator(KeyedGenerator):
 
 class WatchWorkload(Workload, frozen=True):
     def final_ops(self, asked: Iterable[tuple[str, Any]]) -> list[Op]:
-        """Returns one delete operation. At the end of the run, the harness sends it to each node as a health check.
+        """Returns the operation that tests at the end of the run whether a node still responds: a delete.
 
-        A watch would be a poor health check, because even a healthy watch is silent while no key changes.
+        A watch cannot test that, because even a healthy watch is silent while no key changes.
 
         This workload has no final reads. Instead, `harness/driver/await_watchers.py` waits for the watchers to catch
         up.

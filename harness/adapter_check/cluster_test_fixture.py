@@ -171,7 +171,9 @@ class CheckFixture:
         preferred_node: str | None = None,
         stop_at_refusal: bool = False,
     ) -> str:
-        """Starts an operation, and returns its id. `home` names the node whose group of clients runs the operation.
+        """Starts an operation, and returns its id.
+
+        Every client is assigned to one node. The operation runs on a client that is assigned to the node `home`.
 
         Consecutive operations reuse the same client and its connections. Another client is chosen if that client is
         still busy, or if `use_fresh_client` is set.

@@ -49,7 +49,7 @@ class UpdateProbe(msgspec.Struct, frozen=True):
 
     @property
     def name(self) -> str:
-        """A unique name for this test update, such as "write". Transactions add their kind: "transact append"."""
+        """The operation's name, such as "write". For a transaction, its first step is added: "transact append"."""
         return f"{self.f} {self.value[0][0]}" if self.f == "transact" else self.f
 
     @property
@@ -119,9 +119,8 @@ def list_sample_write_operations(marker: int) -> Iterator[UpdateProbe]:
         yield UpdateProbe(
             release, holder, acquire, lambda is_held: not is_held, ((acquire, holder),), reader_value=rival
         )
-    # Only the client that acquired a fenced lock can release it. But the preparation and the cleanup of a test update
-    # run on a different client than the update itself. So this test does not release the lock, and there is no test for
-    # releasing.
+    # A lock with fencing tokens can be released only by the client that acquired it. These checks would acquire and
+    # release on different clients, so they test only the acquire.
     yield UpdateProbe("acquire-fenced", None, "acquire-fenced", int)
 
 
@@ -158,7 +157,7 @@ def set_up_keys_for_test_updates(
     If `names` is given, only the updates with those names are set up. An update is skipped if it needs an adapter
     method that is missing or has already failed a check. Raises `NoResponseError` if a setup operation fails.
     """
-    # A new key does not always start out empty, because a store with only one set or one counter may ignore keys.
+    # A new key is not always empty. For example, a store with a single counter may use that counter for every key.
     updates = [
         PreparedUpdate(probe, fixture.new_key())
         for probe in list_sample_write_operations(fixture.new_value())

@@ -9,7 +9,8 @@ The check works as follows:
 2. A second client, called the witness, reads the new value and writes the old value back.
 3. If the new value appears again, the write was sent twice.
 
-The witness belongs to a second node. So in a cluster of one node, a repeated write goes unnoticed.
+Every client is assigned to a node, and step 1 drops the responses to all clients of one node. So the witness needs a
+second node, and in a cluster of one node a repeated write goes unnoticed.
 """
 
 from __future__ import annotations
@@ -29,13 +30,14 @@ from splitbrain.harness.adapter_check.findings import FindingCollector
 from splitbrain.harness.adapter_check.register_and_list_checks import NO_CACHING_ADVICE
 from splitbrain.harness.adapters.validate_operation_results import format_value
 
-# The timeouts for clients whose responses are dropped. While such a client waits, a second client overwrites the value.
-# If the first value then reappears, the write was retried. If the second client is too slow, the test is repeated with
-# the next timeout in this list.
+# The timeouts for a client whose responses are dropped. Before that client times out, a second client must undo its
+# update, so that a retry would be visible. If the second client is too slow, the test is repeated with the next
+# timeout.
 LOST_RESPONSE_TIMEOUTS_SECONDS = (1.0, 2.0, 4.0)
 # The check waits this long to see whether the adapter or its client library silently retries an update.
 HIDDEN_RETRY_WAIT_SECONDS = 1.0
-# To rule out retries, a client is disconnected for this long. Its client library should give up within this time.
+# One test cuts a client off from the store, so that no retry can get through. The test then waits this long for the
+# client library to give up retrying.
 RETRY_EXHAUSTION_SECONDS = 3.0
 RETRANSMISSION_SECONDS = 2.0  # TCP delivers a blocked request within this time after the partition has healed.
 ISOLATED_TIMEOUT_SECONDS = 0.7
@@ -77,10 +79,9 @@ class LostResponseRun(NamedTuple):
     """Whether the witness undid those updates while their clients were still waiting."""
 
     def effect_count_without_retry(self, update: PreparedUpdate) -> int:
-        """Returns how many times the update should be visible at the end, assuming that the store applied it once.
+        """Returns how many times the update should be visible at the end, if it was not retried.
 
-        The result is 1, or 0 if the test has reverted the update by writing the old value back. A higher count in the
-        store means that the update was applied again.
+        The result is 1, or 0 if the test has undone the update, for example by writing the old value back.
         """
         return 0 if update in self.witnessed and update.probe.undo else 1
 
@@ -114,10 +115,9 @@ def _check_batches(
 ) -> set[str]:
     """Sends batches of updates, drops their responses, and checks the outcomes that the adapter reports.
 
-    Returns the names of the updates that were never seen to take effect.
+    A batch is repeated with a longer timeout if its clients timed out too soon for a retry to be detected.
 
-    To detect retries, a second client undoes each update while the sender is still waiting. A retry would then make the
-    update reappear. If the sender times out too soon for this, the batch is repeated with a longer timeout.
+    Returns the names of the updates that were never seen to take effect.
     """
     unwitnessed_names: set[str] = set()
     for timeout_seconds in LOST_RESPONSE_TIMEOUTS_SECONDS:
@@ -149,8 +149,8 @@ def _evaluate_run(
 ) -> bool:
     """Compares what the adapter reported for each update with what happened in the store, and records mismatches.
 
-    Returns False if the test must be repeated. To expose retries, a second client overwrites each value before the
-    first client times out. If the second client was too slow, a retry could have gone unnoticed.
+    Returns False if the test could have missed a retry, and must be repeated. A retried write looks like a single
+    write, unless a second client undoes the write in between. So the result is False if that undo came too late.
     """
     was_witness_in_time = run.was_undone_in_time
     repeated_names = []
@@ -159,14 +159,13 @@ def _evaluate_run(
     ):
         was_witnessed = update in run.witnessed
         can_be_undone = update.probe.undo is not None
-        # An update took effect if it is visible now, or if this test saw it and then reverted it on purpose.
-        #
-        # Seeing the update earlier is not enough. For example, a queue may undo a dequeue that was never acknowledged.
+        # An update took effect if it is visible now, or if this test undid it. An update that disappeared by itself
+        # does not count. For example, a queue may put an element back if the client never acknowledges the dequeue.
         took_effect = count > 0 or (was_witnessed and can_be_undone)
         # Although responses were dropped, the adapter may correctly report a success in three cases:
-        # 1. The first request had no effect, and the client library retried it after the connection was reset.
-        # 2. The client library is under test and retried after the reset. That is safe if the store detects retries.
-        # 3. The check let some responses through, and one of them confirmed the update.
+        # 1. This test reset the connection before the update took effect, and the client library then retried it.
+        # 2. This test reset the connection, and the client library is itself under test, so it may retry any update.
+        # 3. This test let some responses through, and one of them confirmed the update.
         may_have_retried = not was_witnessed or fixture.capabilities.client_is_tested
         may_have_got_response = (reset_connections and may_have_retried) or batch.allowed_responses > 0
         if took_effect and result.is_not_done:
