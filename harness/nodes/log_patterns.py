@@ -21,8 +21,8 @@ class LogPattern:
     # This regex matches an error's whole text, such as a panic with its stack trace, from the start of its first line.
     # The error message is the regex group `error`, or the first line if there is no such group.
     report: re.Pattern[str]
-    # This regex finds the name of the failing function or file in an error's stack trace. The search starts at the
-    # error's first line. The regex in the field `report` can mark a later start with a group named `stack`.
+    # This regex finds the name of the failing function or file in an error's stack trace. The search starts where the
+    # group `stack` of `report` has matched. Without such a group, it starts at the error's first line.
     frame: re.Pattern[str] | None
     # `may_be_deliberate` is true if this kind of crash is not always a bug. For example, a program may abort on purpose
     # because it cannot start, or because it expects a supervisor to restart it.

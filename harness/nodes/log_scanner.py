@@ -27,7 +27,8 @@ MAX_LINE_BYTES = 4096
 MAX_REPORT_BYTES = 8192
 MAX_QUOTE_LENGTH = 400
 JAVA_CAUSE_PREFIX = b"Caused by: "
-# The scanner looks at up to this many lines above a Java stack trace for the log message that introduces it.
+# A Java stack trace usually follows a log message that introduces it. The scanner searches this many lines back for
+# that message.
 MAX_HEADING_LINES = 5
 ANSI_COLOUR_CODE = re.compile(r"\x1b\[[\d;]*m")
 

@@ -22,7 +22,7 @@ from splitbrain.harness.util.units import SECOND
 
 # Each node's folder has this file of log sizes. Its lines are [log path, cluster time in ns, size in bytes].
 LOG_TIMES_FILE = "log-times.jsonl"
-# Log lines get their timestamps from watching the log files grow. The harness emits an event with this name when it
+# The harness watches the log files grow, to learn when each line was written. It emits an event with this name when it
 # starts watching. The event's field `clock` holds the start time.
 LOG_TIMES_START_EVENT = "notes-begin"
 

@@ -43,8 +43,8 @@ CLOCK_CODE = bytes.fromhex(
 SKEWS_OFFSET = 256
 REPLACEMENT_OFFSETS = {"__vdso_clock_gettime": 0, "__vdso_gettimeofday": 0x82, "__vdso_time": 0xC5}
 SYSCALL_INSTRUCTION = b"\x0f\x05"
-# The injected clock code reads the real time with a system call, and then converts it to the fake time. This is the
-# offset of the instruction between those two steps.
+# `CLOCK_CODE` is the machine code that is patched into the process. It gets the true time with a system call, and then
+# applies the skew. A thread that is paused at this offset in the code is between those two steps.
 AFTER_SYSCALL_OFFSET = CLOCK_CODE.index(SYSCALL_INSTRUCTION) + len(SYSCALL_INSTRUCTION)
 
 NR_CLOCK_GETTIME = "228"  # /proc/PID/syscall shows the system call's number in this form.
@@ -73,9 +73,9 @@ RETRY_PAUSE_STEP_SECONDS = 0.001
 
 
 class ClockBusyError(HostError):
-    """The clock cannot be changed now, because the process is reading it or has just exited.
+    """The clock cannot be changed now, because the process was paused while reading it, or has just exited.
 
-    The caller should resume the node briefly and try again.
+    The caller should resume the process briefly, pause it again, and retry.
     """
 
 
@@ -174,11 +174,10 @@ class ProcessClocks:
             self._write_memory(vdso_start + symbol_offsets[symbol], JMP_REL32_OPCODE + struct.pack("<i", distance))
 
     def _set_aside_readers_in_syscall(self) -> None:
-        """Finds the threads that were stopped in a clock_gettime(2) call, so that they do not block a clock change.
+        """Removes the threads that are paused in clock_gettime(2) from the threads that prevent a clock change.
 
         Normally, the clock is not changed while a thread is reading it. But if a process polls the clock in a loop,
-        some thread is nearly always in this system call. So the change is allowed, and `_write_skew` corrects the
-        call's result.
+        some thread is nearly always in this system call. The clock could then hardly ever be changed.
         """
         for task, address in list(self._program_counter_by_reader.items()):
             if address != self._code_address + AFTER_SYSCALL_OFFSET:
@@ -188,9 +187,9 @@ class ProcessClocks:
                 continue
             del self._program_counter_by_reader[task]
             reading = PendingReading(int(fields[1], 16), int(fields[2], 16))
-            # The system call has returned a time to which no skew has been applied yet. That time is now out of date,
-            # and with a new skew it could make the clock seem to go backwards. So remember the call, and let
-            # `_write_skew` replace its result with the current time.
+            # The thread fetched the true time before it was paused, and will apply the new skew when it resumes. A new
+            # skew on an old time could make the clock seem to go backwards. So remember the call, and let `_write_skew`
+            # replace its result with the current time.
             if reading.clock_id in SKEWED_CLOCKS:
                 self._pending_readings.append(reading)
 
@@ -249,8 +248,8 @@ class ProcessClocks:
         nanoseconds until the real time catches up. Call the method again after that time. A result of 0 means that the
         reset is complete.
         """
-        # Normally, the clock is not reset while a thread is reading it. That could block the reset for long: if the
-        # clock is behind, timed waits return at once, and threads read the clock nonstop.
+        # If the fake clock is behind, timed waits return at once, and threads read the clock nonstop. Waiting until no
+        # thread is reading the clock could then take very long.
         #
         # So ignore threads that have fetched the true time but have not applied the skew yet. This is safe only if the
         # fake clock was never ahead. Otherwise, those threads could see time go backwards.

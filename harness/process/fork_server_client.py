@@ -92,13 +92,12 @@ class SharedForkServer:
                     self._stop_server()
 
     def fork_daemon(self, module: str, control_fd: int, error_log: IO[bytes]) -> tuple[int, Callable[[], int | None]]:
-        """Runs a module's `main` in a new process, with `control_fd` as its standard input. Raises `HostError`.
+        """Runs a module's `main` in a new process, with the socket `control_fd` as its standard input.
 
-        Returns the process id, and a function that waits for the process's exit status. That function returns None if
-        the fork server has died.
+        Returns `(pid, await_exit)`, or raises `HostError`. `await_exit()` waits for the process and returns its exit
+        status, or None if the fork server has died.
 
-        The caller must call the function once the process has closed its socket. Until that call, the fork server
-        cannot shut down.
+        Call `await_exit` once the process has closed the socket. Until then, the fork server cannot shut down.
         """
         with ExitStack() as stack:
             stack.enter_context(self.keep_alive())

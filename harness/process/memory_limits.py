@@ -49,7 +49,10 @@ def get_or_set_memory_limits(pid: int, new_limits: MemoryLimits | None = None) -
 
 
 def kill_largest_process(pids: Sequence[int]) -> int:
-    """Kills the process with the largest resident set, as the OOM killer does. Returns its id, or 0 for no `pids`."""
+    """Kills the process with the largest resident set, as the OOM killer does.
+
+    Returns the id of that process, or 0 if `pids` is empty.
+    """
     largest_pid = max(pids, key=resident_bytes, default=0)
     if largest_pid:
         with suppress(ProcessLookupError):

@@ -27,7 +27,8 @@ PR_SET_CHILD_SUBREAPER = 36
 
 PROGRAM_ENDED_NAME = "program-ended"
 EXIT_NOT_STARTED = 127
-# These fields of /proc/PID/stat (`arg_start`, `arg_end`) locate argv in memory. Field 0 follows the command name.
+# The fields `arg_start` and `arg_end` of /proc/PID/stat locate argv in memory. These indexes count from the first field
+# after the command name.
 STAT_ARGV_RANGE_FIELDS = slice(45, 47)
 
 ExecFunction = Callable[[Sequence[str]], None]
@@ -123,7 +124,7 @@ def forward_signal_to_descendants(signal_number: int, _frame: object) -> None:
 def stop_waiting_for_children(_signal_number: int, _frame: object) -> None:
     """Handles SIGHUP, with which the harness tells this process to stop waiting for a node's leftover processes.
 
-    It raises `ChildProcessError`, which is what `os.wait` raises when no child is left.
+    The handler raises `ChildProcessError`, so that the loop around `os.wait` ends as if no child were left.
     """
     raise ChildProcessError
 
@@ -143,7 +144,8 @@ def await_node_exit(program_pid: int) -> int:
     if not wait_status or is_terminating:
         with Suppress(ChildProcessError):
             # Rename this process, to show the harness that the node's main program has ended. Then wait for the node's
-            # other processes. If none of them accepts connections, the harness interrupts the wait with SIGHUP.
+            # other processes, because one of them may be the server. If the node's port stays closed, the harness
+            # concludes that the server is dead, and ends this wait with SIGHUP.
             signal.signal(signal.SIGHUP, stop_waiting_for_children)
             _libc.prctl(PR_SET_NAME, PROGRAM_ENDED_NAME.encode())
             while True:

@@ -120,8 +120,9 @@ class DaemonProcess:
         self._on_error = on_error
         self._is_closed = False
         self._socket, daemon_socket = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        # Limit the send buffer to `MAX_MESSAGE_BYTES`, so that sending a larger message fails instead of truncating it.
-        # The value is halved because the kernel doubles SO_SNDBUF.
+        # The daemon's receive buffer holds `MAX_MESSAGE_BYTES`, so a larger message would arrive truncated. Give the
+        # send buffer the same size, so that sending such a message fails. The value is halved because the kernel
+        # doubles SO_SNDBUF.
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, MAX_MESSAGE_BYTES // 2)
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
         self._receiver = MessageReceiver(self._socket)

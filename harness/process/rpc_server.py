@@ -1,8 +1,11 @@
 """The RPC messages and the server loop of the harness's daemons. The client side is `rpc_client.py`.
 
-A daemon reads calls from a socket, and exits when the harness closes that socket or dies. This module may import only
-msgspec and a small part of the standard library: the start of local nodes waits for a daemon to start, and the sidecar
-container has no other packages.
+A daemon reads calls from a socket, and exits when the harness closes that socket or dies.
+
+This module may import only msgspec and a small part of the standard library, for two reasons:
+
+- Imports slow down a daemon's start, and local nodes cannot start until the daemon is running.
+- A daemon may run in a helper container (the sidecar), which has no other packages.
 """
 
 from __future__ import annotations
@@ -156,7 +159,7 @@ class RpcServer:
 class ReapingRpcServer(RpcServer):
     """Reaps the children of a daemon that starts programs, and reports their exit statuses to the harness.
 
-    The harness reserves a second call id for each program that it starts. The reply with that id is the exit status.
+    An exit status is sent as an RPC reply. The harness reserves an id for that reply when it asks to start the program.
     """
 
     def __init__(self, control_socket: socket.socket) -> None:

@@ -1,8 +1,11 @@
 """Runs Splitbrain's Python programs in a fork of this process, which has imported them already.
 
-A new interpreter costs 20 ms of CPU time for each of a node's two launchers, and 100 ms for a client process or a
-daemon (see `fork_server.py`). A fork costs a few milliseconds. The child has to reset the state that execve(2) would
-have reset: open files, signal handlers and capabilities.
+A fork costs a few milliseconds of CPU time. A new interpreter costs much more:
+
+- 20 ms each for `node_init_process.py` and `seccomp_launcher.py`, which start a node.
+- 100 ms for a client process or a daemon (see `fork_server.py`).
+
+The child has to reset the state that execve(2) would have reset: open files, signal handlers and capabilities.
 """
 
 from __future__ import annotations
@@ -92,9 +95,9 @@ def start_forked_child(main: MainFunction, stdio_fds: Sequence[int], prepare: Ca
     read_fd, write_fd = os.pipe()
     with open(read_fd, "rb", buffering=0) as error_reader:
         with open(write_fd, "wb", buffering=0) as error_writer:
-            # Forking from any thread but the main one is unsafe. The main thread would not exist in the child, so
-            # Python would free its sockets there. Freeing a socket closes a file descriptor number that the child may
-            # have reused for another file.
+            # Only the main thread may fork. If another thread forked, the child would have no main thread, so Python
+            # would free that thread's socket objects. Freeing a socket closes its file descriptor number, which the
+            # child may have reused for another file.
             pid = os.fork()
             if not pid:
                 try:

@@ -83,8 +83,8 @@ SYNC_SYSCALLS: dict[str, FlagCondition | None] = {
 FILE_CHANGE_SYSCALLS: dict[str, FlagCondition | None] = {
     **dict.fromkeys(("creat", "mkdir", "mkdirat", "link", "linkat", "rename", "renameat", "renameat2")),
     **dict.fromkeys(("unlink", "unlinkat", "rmdir", "truncate", "ftruncate", "fallocate")),
-    # These two entries must also match O_DSYNC. Callers merge this dict into `SYNC_SYSCALLS`, which overwrites the
-    # entries that catch O_DSYNC there.
+    # O_DSYNC is repeated from `SYNC_SYSCALLS`, because these two entries replace the entries for "open" and "openat"
+    # when both dicts are merged.
     "open": FlagCondition(1, os.O_CREAT | os.O_TRUNC | O_DSYNC),
     "openat": FlagCondition(2, os.O_CREAT | os.O_TRUNC | O_DSYNC),
 }
@@ -167,7 +167,8 @@ def sigstop_after_syscall(call: SystemCall) -> None:
 
     On Linux before 5.19, the process pauses before the call instead, because the signal interrupts the call.
     """
-    # Signal the calling thread itself. If another thread got the signal, the caller could run on for a moment.
+    # Send the signal to the thread that made the system call. If another thread got the signal, the first thread could
+    # keep running for a moment, and the pause would come too late.
     tkill_number = ARCHITECTURES[platform.machine()].syscall_numbers["tkill"]
     _libc.syscall(*map(ctypes.c_long, (tkill_number, call.thread_id, signal.SIGSTOP)))
 

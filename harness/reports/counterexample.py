@@ -226,9 +226,10 @@ def faults_active_at_violation(run: RunFiles) -> list[RecordedFault]:
 
 
 def _find_violation_interval_ns(run: RunFiles) -> tuple[int, int] | None:
-    """Returns when the violation happened, as (start, end).
+    """Returns when the violation happened, as (start, end), or None if that is unknown.
 
-    This is the time span of the violating operation. For a broken invariant, the start and the end are equal.
+    This is the time span of the violating operation. An invariant breaks at a single instant, which is then both the
+    start and the end.
     """
     if operation := find_violating_operation(run):
         return operation.start_ns, operation.last_event_ns

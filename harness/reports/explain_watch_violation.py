@@ -1,4 +1,4 @@
-"""Explains a violation by a watch (a stream of changes, as in etcd) by listing the faults while it was open.
+"""Explains a violation in a watch (a stream of changes, as in etcd). Lists the faults during the watch's lifetime.
 
 Watches need their own explanation. For a read, "the node was partitioned" explains a stale result. But a watch is
 allowed to lag behind, and a partitioned node may keep serving it.

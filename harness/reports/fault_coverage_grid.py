@@ -36,7 +36,7 @@ class TileState(StrEnum):
 class SearchDepth(StrEnum):
     """A rough rating of how many of the possible faults have been tried on a store."""
 
-    BEGUN = "begun"  # Fewer than half of the fault variants, or of the possible crashes, have been tried.
+    BEGUN = "begun"  # Less than half of the faults, or of the places to crash a node, have been tried.
     PARTIAL = "partial"
     COMPLETE = "complete"
 
@@ -44,7 +44,7 @@ class SearchDepth(StrEnum):
 class Tile(msgspec.Struct, frozen=True):
     """One square in the grid of tried and untried faults.
 
-    It stands for one variant of a fault, or for a crash at one file system call in one phase of a node's life.
+    A square stands for either a fault such as `kill:leader`, or a crash at one particular file system call.
     """
 
     name: str
@@ -63,7 +63,7 @@ class TileRow(msgspec.Struct, frozen=True):
 
     name: str
     tiles: list[Tile]
-    role: str = ""  # For a list of file system calls, this is the kind of node that makes the calls, such as "db".
+    role: str = ""  # If the tiles are file system calls, this is the kind of node that makes them, such as "db".
 
     @property
     def tried_count(self) -> int:
@@ -88,9 +88,10 @@ class TileRow(msgspec.Struct, frozen=True):
 
 
 class CoverageMap(msgspec.Struct, frozen=True):
-    """The faults and crash points that have been tried on a store, and those that have not.
+    """The faults that have been tried on a store, and those that have not.
 
-    `recent` counts only the run or campaign that the report is about. `so_far` counts all earlier runs too.
+    `recent` holds totals, such as the number of faults and elections, for the runs that the report is about. `so_far`
+    holds the same totals with all earlier runs included.
     """
 
     recent: SearchTotals

@@ -97,7 +97,11 @@ def _describe_tries(tiles: Sequence[Tile]) -> str:
 def _list_untried_names(coverage: CoverageMap) -> list[str]:
     """Returns phrases for the faults that no run has injected yet, such as "12 crash points" or "3 kinds of kill".
 
-    Crashes at file system calls come first, then fault types that were never tried, then partly tried types.
+    The phrases have this order:
+
+    - Crashes at file system calls.
+    - Fault types that were never tried.
+    - The missing variants of the other types, such as `kill:leader` if only other kills were tried.
     """
     untried_points = len(coverage.points) - count_tried_faults(coverage.points)
     names = []

@@ -42,7 +42,7 @@ def build_role_table(roles: Sequence[RoleLayout], faults_by_role: FaultsByRole) 
 
 
 def _list_traits(role: RoleLayout) -> list[str]:
-    """Returns labels for a group of nodes, such as "has a leader", that explain why the group gets certain faults."""
+    """Returns labels that describe a group of nodes in the report, such as "has a leader" or "at most 1 down"."""
     traits = []
     if role.serves_clients:
         traits.append("serves clients")

@@ -1,11 +1,11 @@
-"""Finds faults on other nodes that may explain a node's response, in a store with several kinds of node (roles).
+"""Finds faults on other nodes that may explain a node's response, in a store with several groups of nodes.
 
-A backend, such as a database or a cache, is a role that accepts connections only from other nodes. The rules are:
+A backend is a group that accepts connections only from other nodes, such as a database or a cache. The rules are:
 
 - Every node depends on all backends.
-- A node also depends on the other nodes of its own role. Web servers and similar roles are an exception, because they
-  have no leader and keep their state in a backend.
-- A node does not depend on other roles that serve clients, such as other shards.
+- A node depends on the other nodes of its own group, unless the group has no leader and the store has a backend. For
+  example, web servers that keep their state in a database do not depend on each other.
+- A node does not depend on other groups that serve clients, such as other shards.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class BackendOutage(NamedTuple):
 
 
 def list_unreachable_required_peers(run: RunFiles, node: str, unreachable_peers: Collection[str]) -> list[str]:
-    """Returns those of the `unreachable_peers` that `node` needed in order to respond correctly.
+    """Returns the unreachable peers without which `node` could not respond correctly.
 
     A node needs a majority of each group of nodes that it depends on, such as its own shard or its database. If at
     least half of such a group is unreachable, the group's unreachable nodes are returned.

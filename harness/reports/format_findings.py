@@ -1,7 +1,7 @@
 """Formats the findings of a run as messages for people.
 
-Programs compare the fields of a finding, and never parse these messages. However, analysis/legacy_results.py must
-recognize the same prefixes in the `reasons` that earlier releases stored.
+Programs compare the fields of a finding, and never parse these messages. The exception is analysis/legacy_results.py,
+which reads the messages that earlier releases stored. It relies on prefixes such as "safety: " and "liveness: ".
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Reconstructs from a run's files which node was the leader at which time.
 
-A store can have several groups of nodes (roles), such as shards. Each group has its own leader.
+A store can have several groups of nodes, such as shards, each with its own leader. The code calls such a group a role.
 """
 
 from __future__ import annotations

@@ -180,7 +180,8 @@ def _weigh_by_keywords(file: str, text: str) -> float:
 def _rank_line_groups(groups: list[list[LogLine]], points: Collection[PointOfInterest]) -> list[LogLine]:
     """Picks one line from each group of similar log lines, and sorts them with the most relevant line first.
 
-    A line without a keyword or a written value is included only if it is close in time to the violation.
+    Routine lines are included only if they are close in time to the violation. A line is not routine if it is rare and
+    mentions an error or a change of state, or if it shows a value that a client wrote.
     """
     lines = [_pick_representative_line(group, points) for group in groups]
     relevant_lines = [

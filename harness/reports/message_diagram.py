@@ -244,7 +244,7 @@ def _measure_propagation_delays_ns(operations: Iterable[RecordedOperation]) -> l
         observed = set(result) if isinstance(result, list) else set()
         for element in acknowledged_ns.keys() - observed:
             delays_ns.append(max(0, read.start_ns - acknowledged_ns.pop(element)))
-    # Add a delay of zero for each set element that no read has missed.
+    # The remaining elements were returned by every read. So they took no time to become visible, and count as zero.
     return delays_ns + [0] * len(acknowledged_ns)
 
 

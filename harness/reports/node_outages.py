@@ -44,10 +44,9 @@ def _list_fault_intervals(run: RunFiles, families: Collection[str]) -> list[Node
 
 
 def _list_scripted_intervals(run: RunFiles, start_action: str, end_action: str) -> list[NodeInterval]:
-    """Returns the periods in which a scripted fault affected a node, such as from its kill until its restart.
+    """Returns the periods in which a multi-step fault affected a node, such as from the node's kill until its restart.
 
-    `start_action` and `end_action` name the script's steps that start and end a period. faults.jsonl records these
-    steps with the phase `step`.
+    A period begins with a step whose action is `start_action`, and ends with a step whose action is `end_action`.
     """
     faults = (*run.faults, *run.unreached_faults)
     steps = [record for fault in faults for record in fault.phases if record.phase == FaultPhase.STEP]

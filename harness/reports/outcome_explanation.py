@@ -33,9 +33,10 @@ def get_recorded_run_outcome(run: RunFiles) -> Outcome:
 
 
 def explain_outcome(run: RunFiles) -> list[str]:
-    """Returns the sentences that explain a run's outcome. The first sentence is the headline.
+    """Returns the sentences that explain a run's outcome.
 
-    The root cause comes first, such as a broken invariant. The anomaly that the clients observed follows.
+    They describe the root cause, such as a broken invariant, and then the anomaly that the clients observed. Reports
+    use the first sentence as their headline.
     """
     if not run.findings:
         phase = run.metadata.get("phase", "?")

@@ -162,7 +162,7 @@ class RunFiles(msgspec.Struct):
     def invalid_verdict(self) -> dict[str, Any] | None:
         """Returns the checker's verdict on an invalid history, or None if no history is invalid.
 
-        If several histories are invalid, this is the verdict that the run's headline is about.
+        If several histories are invalid, this returns the verdict that the report mentions first.
         """
         # Keep only the verdicts about client histories. This excludes the verdict on Raft's invariants, which is the
         # only one with a field named "broken".
@@ -174,7 +174,7 @@ class RunFiles(msgspec.Struct):
 
     @property
     def broken_invariant(self) -> BrokenInvariantAt | None:
-        """Returns when and on which node the run's first broken invariant, failed assertion or crash happened.
+        """Returns the time and the node of the run's first broken invariant, failed assertion or crash.
 
         Returns None in these cases:
 

@@ -247,8 +247,9 @@ def _compress_vega_bundle() -> Markup:
 def _format_rerun_command(run: RunFiles) -> str:
     """Returns the command that repeats a run. This is normally the run's original command.
 
-    For a failed `--faults chaos` run on real nodes, a `splitbrain replay` command is returned instead, which injects
-    the recorded faults. The original command would now choose other faults, because it prefers untried ones.
+    A failed `--faults chaos` run on real nodes is an exception. Splitbrain remembers which faults it has tried and
+    prefers new ones, so the original command would now inject other faults. Such a run gets a `splitbrain replay`
+    command, which injects the recorded faults.
     """
     if run.coverage is not None and get_recorded_run_outcome(run) == Outcome.VIOLATION:
         return shlex.join([PROGRAM, "replay", format_path_as_text(os.path.relpath(run.folder))])

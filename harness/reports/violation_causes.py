@@ -338,10 +338,11 @@ def _explain_deposed_leader(run: RunFiles, impossible: RecordedOperation) -> Ite
 
 
 def _may_be_newly_elected(run: RunFiles, operation: RecordedOperation) -> bool:
-    """Returns whether the node that served an operation may already have been the new leader at that time.
+    """Returns whether the node that served an operation was recorded as elected at about the time of the operation.
 
-    If a store does not report its elections, the harness polls for the leader and so notices a new one late. A node
-    that was recorded as elected shortly after the operation started may therefore have been the leader all along.
+    If a store does not report its elections, the harness polls for the leader, and so notices a new leader late. The
+    node may then have been the leader already when it served the operation. Returns False if the store reports its
+    elections.
     """
     if run.has_raft_events:
         return False
@@ -383,9 +384,9 @@ def _explain_conflicting_read(read: RecordedOperation, impossible: RecordedOpera
 def _explain_events_after_acknowledgement(
     run: RunFiles, update: RecordedOperation, impossible: RecordedOperation
 ) -> Iterator[str]:
-    """Yields sentences about what happened to a node, such as a crash, after it acknowledged an update that was lost.
+    """Yields sentences that may explain why a node lost an update that it had acknowledged, such as a crash.
 
-    Events are left out if they happened after a client noticed the loss.
+    An event counts only if it came after the acknowledgement, and before the operation that revealed the loss.
     """
     node, acknowledged_ns = update.node, update.last_event_ns
     catch_up_ns = CATCH_UP_AFTER_RESTART_NS * _read_time_scale(run)
@@ -415,7 +416,7 @@ def _explain_backend_outage(
 ) -> Iterator[_CauseOfOperation]:
     """Yields a possible cause of a lost write: a backend, such as a database, went down after the write.
 
-    The outage must lie between the write's acknowledgement and the response that missed the write.
+    The outage must come after the write was acknowledged, and before a later response revealed the loss.
     """
     for update in reversed(_filter_acknowledged_before(missing_updates, impossible)):
         if outage := find_fault_that_took_backend_down(run, update.last_event_ns, impossible.last_event_ns):

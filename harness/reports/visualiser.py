@@ -39,7 +39,7 @@ def render_visualiser(
         headline=headline,
         walkthrough=walkthrough,
         has_raft_logs=any(node.entries for node in nodes),
-        # `autoplay` means that this is the Raft tutorial (`splitbrain lessons`), which has no report.html to link to.
+        # Only the Raft tutorial (`splitbrain lessons`) sets `autoplay`, and it has no report.html to link to.
         report_link=None if autoplay else "report.html",
         chapter_data=compress_json_for_page(chapter_data),
     )

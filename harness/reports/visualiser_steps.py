@@ -231,8 +231,8 @@ class ClusterStateTracker:
 
     def _apply_log_append(self, node: DisplayedNode, fields: EventFields) -> Narration:
         first, last, last_term = fields["first"], fields["last"], fields["term"]
-        # A node reports only the term of the last entry that it appended. For each entry, guess the highest term that
-        # occurred at that log index during the run, but none above the reported term.
+        # A node reports only the term of the last entry that it appended, so the other entries' terms must be guessed.
+        # Take the terms that the run has seen at an entry's index, and pick the highest that is at most `last_term`.
         for index in range(first, last + 1):
             possible_terms = (term for term in self._entry_labels.get(index, ()) if term <= last_term)
             node.term_by_index[index] = max(possible_terms, default=last_term)

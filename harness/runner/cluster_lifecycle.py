@@ -106,8 +106,7 @@ def run_scenario_on_cluster(
 
     `search_history`, if given, says which faults earlier runs have tried.
 
-    Returns a record of the file system calls that the store has made. Later runs use this record to choose the calls at
-    which they crash a node.
+    Returns a record of the store's file system calls, from which later runs choose where to crash a node.
     """
     plan = scenario.plan
     cluster: Cluster | None = None
@@ -162,7 +161,7 @@ def _plan_first_start_crash(adapter: PreparedAdapter, log: RunLog, search_histor
     """Decides whether a node is crashed during its very first start."""
     if log.plan.cluster not in CLUSTER_OPENERS:
         return FirstStart()
-    # Do not generate a new crash during a node's first start in these cases:
+    # In these cases, crash a node during its first start only if the fault schedule explicitly asks for it:
     # - The adapter has different commands for the first start and for restarts. After such a crash, it would be unclear
     #   which command to use.
     # - The store has several kinds of node (roles), because those nodes wait for each other during their first start.
@@ -220,8 +219,8 @@ def _drop_unsupported_chaos_faults(
 
     If `search_history` is given, a whole new schedule is planned instead, without the unsupported fault types.
     """
-    # If the schedule has to be planned again below, the new one may contain any allowed fault type. In that case, check
-    # that all of these types work here, and not only the types in the current schedule.
+    # With `search_history`, one unsupported fault leads to a whole new schedule, which may use any allowed fault type.
+    # So check all allowed types then, and not only the types in the current schedule.
     fault_types = log.fault_types if search_history is None else allowed_fault_kinds(log.plan)
     unsupported_faults = _find_unsupported_faults(cluster, fault_types)
     if not unsupported_faults:

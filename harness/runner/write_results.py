@@ -136,9 +136,9 @@ def _write_check_files(
 
 
 def _timeline_lines_for_violations(log: RunLog, analysis: RunAnalysis) -> Iterator[dict[str, Any]]:
-    """Yields a line for cluster.jsonl for each violation with a known time, so that the timeline can show it.
+    """Yields the violations that have a known time as events for cluster.jsonl, so that the timeline can show them.
 
-    This covers violations that were found in the nodes' log files, by comparing replicas, or in Raft events.
+    This covers errors in the nodes' logs, differences between replicas, and broken Raft invariants.
     """
     for finding in analysis.findings_of_checks(Check.LOG, Check.REPLICAS):
         evidence = ": ".join(finding.lines[:2])

@@ -94,10 +94,10 @@ def allowed_fault_kinds(plan: Plan, unavailable_types: Collection[str] = ()) -> 
 
 
 def list_targeted_and_custom_faults(plan: Plan, unavailable_types: Collection[str] = ()) -> list[list[str]]:
-    """Returns the faults in `--faults` that are user-defined, or that target a particular node or kind of node.
+    """Returns a list of variants for each fault in `--faults` that is user-defined or has a particular target.
 
-    Each such fault is expanded into a list of full names. For example, `kill:app` may give a list that includes
-    `kill:app:one`.
+    A target is a node or a group of nodes. For example, `kill:app` targets the group "app". Its variants may include
+    `kill:app:one`, which kills one node of that group.
     """
     groups = []
     for name in plan.faults:
@@ -149,7 +149,7 @@ def list_opt_in_faults_not_enabled(plan: Plan, unavailable_types: Collection[str
         if kind in plan.faults or fault_type in excluded:
             continue
         if (fault_type, variant) == (CRASH.name, MINORITY_VARIANT):
-            # Do not suggest `crash:minority`, because the default crash faults already include it.
+            # Adding `crash:minority` would test nothing new, because the default crash faults already include it.
             continue
         if fault_type == COMPOUND.name:
             compound = COMPOUND_FAULTS[variant]
@@ -174,8 +174,8 @@ def equivalent_fault_names(kind: str, node_count: int) -> list[str]:
 def fault_kind_name(fault: Fault) -> str:
     """Returns a fault's name such as `kill:leader`, or only its type such as `kill` if the variant is unknown."""
     if fault.parameters.get("phase") == NodePhase.FIRST_START:
-        # Return just "crash" for a crash during a node's first start. Such a crash is not part of the fault schedule,
-        # so it must not count as a test of a scheduled fault such as `crash:kill`.
+        # A crash during a node's first start happens outside the fault schedule. Name it "crash" without a variant, so
+        # that it is not counted as an attempt of a scheduled fault such as `crash:kill`.
         return fault.family
     if variant := fault.parameters.get(VARIANT_PARAMETER):
         return f"{fault.family}:{variant}"

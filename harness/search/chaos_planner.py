@@ -5,8 +5,7 @@ The schedule is a sequence of time slots, which the code calls episodes. Each sl
 - One multi-step fault, such as `crash` or `compound`, which never overlaps another fault.
 - A "mixture" of up to three simple faults that overlap, such as a partition, a kill and a clock skew.
 
-Each type of multi-step fault gets a fixed share of the testing time, and so do the mixtures (`TIME_SHARES`). The time
-is summed over all runs.
+`TIME_SHARES` divides the total testing time of all runs among the mixtures and each type of multi-step fault.
 
 The schedule depends only on the run's settings, its seed, and the record of what earlier runs have tried.
 """
@@ -43,16 +42,16 @@ from splitbrain.harness.util.units import SECOND
 
 MIXTURE = "mixture"
 TIME_SHARES = {"compound": 0.40, "crash": 0.35, MIXTURE: 0.20, "maintenance": 0.05}
-# There are only a dozen `compound` faults, so they soon repeat. But there are about a hundred file system calls at
-# which a node can be crashed. So after this many seconds of testing in total, untried crashes get most of the time.
+# After this many seconds of testing over all runs, the planner favors crashing nodes at untried file system calls.
+# There are about a hundred such calls, whereas the dozen scripted scenarios (`compound` faults) soon repeat.
 FAVOR_CRASH_POINTS_AFTER_SECONDS = 120.0
 SHARES_WITH_UNTRIED_POINTS = {"compound": 0.27, "crash": 0.60, MIXTURE: 0.10, "maintenance": 0.03}
-# The planner favors fault types that have had too little testing time, for example because earlier runs excluded them.
-# A type may use at most this fraction of a run to make up for that.
+# A fault type may have had less than its share of the testing time, for example because earlier runs excluded it. The
+# planner then gives the type extra time, but at most this fraction of a run.
 MAX_CATCH_UP_SHARE = 0.3
 
-# The following fault types can cause a leader change. Each group of overlapping faults includes one if possible,
-# because most faults expose a bug only if leadership or data moves while they are active.
+# These fault types can cause a leader change. Most faults expose a bug only if leadership or data moves while they are
+# active. So each group of overlapping faults includes one of these types, if possible.
 FAILOVER_FAULT_TYPES = ("partition", "kill", "power", "pause")
 # A run corrupts the data of at most one node, because a second damaged node could cost the cluster its majority.
 ONCE_PER_RUN_FAULT_TYPES = frozenset({"rot"})
@@ -127,8 +126,9 @@ def _compute_weighted_time_used(
         weighted_seconds[episode_type] += (
             search_history.stats_of_fault_type(fault_type).seconds / overlap / shares[episode_type]
         )
-    # The planner always picks the faults with the lowest score, so faults with a very low score could fill a whole run.
-    # To prevent that, raise low scores until `max_lag_seconds` of testing are enough to catch up.
+    # The planner always picks the group of faults with the lowest score, which is the least tested one. A long
+    # neglected group could therefore fill a whole run. So raise each low score until the group needs at most
+    # `max_lag_seconds` of testing to reach the highest score.
     highest = max(weighted_seconds.values(), default=0.0)
     return {
         episode_type: max(seconds, highest - max_lag_seconds / shares[episode_type])
@@ -194,8 +194,8 @@ class _EpisodePlanner:
         candidates = [fault_type for fault_type in self._kinds_by_type if self._can_join_mixture(fault_type)]
         faults: list[Fault] = []
         while candidates and len(faults) < FAULTS_PER_MIXTURE:
-            # For the first fault, prefer a type that causes a failover, such as a kill. For the others, prefer types
-            # that do not.
+            # The group should have exactly one fault that can cause a leader change, such as a kill. So prefer such a
+            # type for the first pick, and avoid such types afterwards.
             wants_failover = not faults
             preferred = [name for name in candidates if (name in FAILOVER_FAULT_TYPES) == wants_failover]
             fault_type = self._pick_lowest_scoring(preferred or candidates, self._weighted_attempts_by_type())
@@ -203,7 +203,7 @@ class _EpisodePlanner:
             faults.append(self._plan_least_tried_kind(fault_type, start_ns + delay_ns))
             candidates.remove(fault_type)
             if fault_type in NODE_KILLING_TYPES:
-                # At most one of the overlapping faults kills nodes, because a node that is down cannot be killed.
+                # Allow only one fault that kills nodes, because a second one might target a node that is already down.
                 candidates = [name for name in candidates if name not in NODE_KILLING_TYPES]
         first_start_ns = min((fault.at for fault in faults if isinstance(fault.at, int)), default=start_ns)
         return list(postpone_faults(faults, start_ns - first_start_ns))

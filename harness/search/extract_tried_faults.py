@@ -100,11 +100,12 @@ def _list_fault_attempts(log: RunLog, culprit: Fault | None, *, is_checked: bool
             duration_ns = max(step.at for step in log.fault_steps) - start_ns
         if isinstance(fault.at, int) and isinstance(fault.until, int):
             if start_ns >= culprit_start_ns:
-                # Record only the planned duration, because the fault may have been kept waiting by an already broken
-                # store. Each fault type has a time budget over all runs, and that wait would use it up.
+                # The store may already have been broken, so this fault may have waited long for a recovery. Count only
+                # its planned duration. Otherwise, later runs would consider this fault type well tested, and choose it
+                # less often.
                 duration_ns = 0
-            # Record at least the planned duration. A fault that ends early still uses up its whole time slot, because
-            # the next fault does not start sooner.
+            # Count at least the planned duration as testing time. Even if a fault ends early, the next fault does not
+            # start any sooner.
             duration_ns = max(duration_ns, fault.until - fault.at)
         # A multi-step fault that was aborted did not reach the situation that it is meant to test. So it does not count
         # as tried.
@@ -140,7 +141,7 @@ def _guess_culprit_fault(violations: Sequence[Finding], log: RunLog, analysis: R
 
 
 def _list_impossible_operation_times(log: RunLog, analysis: RunAnalysis) -> Iterator[int]:
-    """Yields, for each invalid history, the time at which its first impossible operation was invoked."""
+    """Yields, for each invalid history, the start time of the first operation that the checker cannot explain."""
     for verdict in analysis.verdicts.values():
         index = (verdict.as_dict().get("first_impossible") or {}).get("invoke_index")
         if index is not None:

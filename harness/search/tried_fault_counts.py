@@ -81,8 +81,8 @@ class SearchHistory(msgspec.Struct):
 
     version: Literal[1] = 1
     totals: SearchTotals = SearchTotals()
-    # `fingerprint` identifies the version of the store and its adapter in the latest run.
-    # `since_change` holds the totals of all runs since the store or its adapter last changed.
+    # `fingerprint` identifies the versions of the store and of its adapter that the latest run tested. `since_change`
+    # counts the runs, faults and so on since the fingerprint last changed.
     fingerprint: str = ""
     since_change: SearchTotals = SearchTotals()
     kinds: dict[str, FaultKindStats] = {}

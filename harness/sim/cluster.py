@@ -83,9 +83,9 @@ def apply_raft_settings_to_build(build: Build, limits: Limits) -> Build:
 
 
 def _list_node_builds(build: Build, conditions: Conditions, node_index: int) -> list[Build]:
-    """Returns copies of the node's program (`build`) that differ only in their Raft settings, such as timeouts.
+    """Returns one variant of `build` for each set of Raft settings, such as timeouts, that the node will use.
 
-    The node switches to the next copy at each restart.
+    The node switches to the next variant at each restart.
     """
     return [apply_raft_settings_to_build(build, limits) for limits in conditions.limits_for_node(node_index)]
 

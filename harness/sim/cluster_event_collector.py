@@ -67,7 +67,11 @@ class SimulatedClusterListener:
             self._report_node_event(host.id, kind, fields)
 
     def on_disk_failure(self, host: SimulatedHost, message: str) -> None:
-        """Stops a node whose disk has failed. Reports its exit, unless an active disk fault caused the failure."""
+        """Stops a node whose disk has failed.
+
+        Stopping is expected if an active fault has made the disk fail. Otherwise, this reports that the node's process
+        has exited.
+        """
         self.coverage.record_hit("disk-stops-node" if host.up else "start-fails")
         if host.up:
             kill_node(self.ctx, host.id, power_cut=False)

@@ -57,8 +57,8 @@ def _wipe_disks_and_restart(ctx: SimulatedFaultContext, lost_disk_count: int) ->
             continue
         core = host.core
         index = min(core.commit, core.durable)
-        # Expect a node to keep its data only if it knows the old data directory ids of the wiped nodes. A changed id is
-        # how the node recognizes a leader whose disk was wiped, and refuses to follow it.
+        # A wiped node gets a new data directory id. Another node can notice the wipe, and refuse to follow the wiped
+        # node, only if it knows the old id. So expect only nodes that know all the old ids to keep their data.
         if node not in wiped_nodes and core.configured_at <= index and core.known.keys() >= {*wiped_nodes, ORIGIN}:
             copies[node] = index, core.log.digest_at(index)
         kill_node(ctx, node, power_cut=True)
@@ -98,7 +98,7 @@ def _find_lost_copy(ctx: SimulatedFaultContext, copies: SurvivingCopies) -> Inva
 def _follows_wiped_leader(follower: SimulatedHost, leader: SimulatedHost) -> bool:
     """Returns whether `follower` follows `leader` although it knows that the leader's disk was wiped."""
     incarnation = leader.disk.incarnation
-    # Count `leader` only if it leads the follower's term right now. Otherwise, the follower may just have received an
-    # old message that `leader` sent before it lost its disk. That is not a bug.
+    # Following `leader` is a bug only if it is the leader of the follower's term right now. Otherwise, the follower may
+    # just have received a delayed message that `leader` sent before it lost its disk.
     is_current_leader = leader.core.role == LEADER and leader.core.term == follower.core.term
     return is_current_leader and follower.core.known.get(leader.id, incarnation) != incarnation

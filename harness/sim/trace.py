@@ -1,16 +1,16 @@
 """Records a trace of a simulated run: which messages were sent, and which state changes they caused.
 
-The recorder is a wrapper around the usual observer, so tracing costs nothing when it is off. A failing seed is
-simulated a second time with tracing on, and behaves identically.
+Tracing is off in normal runs, and then costs nothing. A failing seed is simulated a second time with tracing on, and
+behaves identically.
 
 Each record has a number `i`, a time `t` in nanoseconds, a node `n` and a kind `k`. Its field `c` lists the numbers of
 the earlier records that caused it. The kinds are:
 
-- `step`: The node handled some inputs. `e` lists their types, and `d` holds the changed state, such as the term. The
-  causes are the sends of the arrived messages, or else the node's previous step.
+- `step`: The node handled some inputs. `e` lists their types, and `d` holds the changed state, such as the term. If
+  messages arrived, their `send` records are the causes. Otherwise, the cause is the node's previous step.
 - `send`: The node sent the message `m` to the node `to`. The cause is the node's latest step.
 - `answer`: The node sent a response of type `a` to a client. The cause is the node's latest step.
-- `durable`: The disk writes up to number `p` became durable. The cause is the step that requested write `p`.
+- `durable`: Disk write number `p` and all earlier ones are now durable. The cause is the step that requested write `p`.
 - `down`: The node's process died.
 - `up`: The node started, and recovered the state `d`.
 

@@ -26,7 +26,10 @@ class EscapingConsole(Console):
     """A `rich.Console` that escapes untrusted text, and that tolerates a closed pipe, as after `| head`."""
 
     def render_str(self, text: str, **options: Any) -> Text:
-        """Escapes control characters in every printed string, and keeps a key such as `:x:` from becoming an emoji."""
+        """Escapes control characters in every printed string.
+
+        This also turns off emoji codes, because `rich` would otherwise print a store's key such as `:x:` as an emoji.
+        """
         return super().render_str(escape_for_terminal(text), **{**options, "emoji": False})
 
     def on_broken_pipe(self) -> None:

@@ -81,9 +81,9 @@ def runs_needed_to_reproduce(failures: int, runs: int, miss_probability: float =
     assert 0 < failures <= runs, "the rate of a failure that never occurred is unknown"
     chance_of_only_passes = 1.0
     further_runs = 0
-    # Multiply the chances that the first, second, third... rerun passes, until the product is small enough. A few runs
-    # give only a rough failure rate, so use Laplace's rule of succession: (failures + 1) / (runs + 2). Each rerun that
-    # is assumed to pass counts as one more run in that formula.
+    # Add reruns until the chance that all of them pass is at most `miss_probability`. A few runs give only a rough
+    # failure rate, so estimate it with Laplace's rule of succession: (failures + 1) / (runs + 2). Each rerun that is
+    # assumed to pass counts as one more run in that formula.
     while chance_of_only_passes > miss_probability:
         chance_of_only_passes *= (runs - failures + 1 + further_runs) / (runs + 2 + further_runs)
         further_runs += 1

@@ -17,7 +17,10 @@ class Waiters:
         self._conditions: dict[threading.Event, Callable[[], object]] = {}
 
     def wait_for(self, condition: Callable[[], object], timeout_seconds: float) -> bool:
-        """Blocks until `notify` finds the condition true or the timeout expires, and returns whether it is true."""
+        """Blocks until `condition()` is true or the timeout expires. Returns the final value of the condition.
+
+        While this method waits, the condition is evaluated only when another thread calls `notify`.
+        """
         is_met = threading.Event()
         self._conditions[is_met] = condition
         try:

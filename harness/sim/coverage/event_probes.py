@@ -25,10 +25,10 @@ CHANGE_REJECTIONS_WITH_OWN_PROBE = ("not-caught-up", "leader-changed", "term-not
 
 
 def count_coverage_of_new_commit(cluster: TrackedCluster, core: Core, index: int) -> None:
-    """Counts rare situations in a commit for test coverage, such as a retried request that is committed twice.
+    """Updates the test coverage counters when a node commits entries.
 
-    Only entries that no other node has committed before are examined. This function runs after the node has applied at
-    least some of them.
+    For example, one counter records that a retried request was committed twice. Entries that another node has committed
+    before are skipped. The node has already applied at least some of the new entries when this function runs.
     """
     log, sessions = core.log, core.state.sessions
     index = min(index, log.last_index)
@@ -97,8 +97,8 @@ def _probe_log_truncation(cluster: TrackedCluster, node: TrackedNode, fields: Ev
     cluster.record_hit("log-cut")
     if last - first + 1 >= MIN_DEEP_TRUNCATION_ENTRIES:
         cluster.record_hit("log-cut-deep")
-    # Count the case that the log was truncated while an earlier disk write was still unsynced. `core.unsynced` includes
-    # the truncation itself, so a second item must be an earlier write.
+    # Check whether an earlier disk write was still unsynced when the log was truncated. `core.unsynced` lists the
+    # unsynced writes including the truncation itself, so its length is then at least 2.
     if len(core.unsynced) > 1:
         cluster.record_hit("cut-while-syncing")
     for (index, _term), replicas in cluster.old_term_replicas.items():

@@ -1,6 +1,7 @@
-"""Measures test coverage by counting rare situations in the Raft messages and client requests that reach a node.
+"""Measures test coverage by counting how often a node receives unusual messages, such as one from an old term.
 
-Unless its docstring says otherwise, each function runs before the node has handled the message.
+This covers both Raft messages and client requests. Unless its docstring says otherwise, each function runs before the
+node has handled the message.
 """
 
 from __future__ import annotations
@@ -35,8 +36,8 @@ def count_coverage_of_stale_append(
 ) -> None:
     """Counts, for test coverage, an AppendEntries that has an old term or was sent before its sender restarted.
 
-    For speed, the caller skips a message if the node has already received one from the same term, and no node has
-    restarted in between.
+    Any other message sets `node.append_term`. To save time, this function is not called for further messages of that
+    term.
     """
     if message.term < core.term:
         cluster.record_hit("append-of-old-term")

@@ -17,8 +17,9 @@ class TrackedNode:
 
     Attributes:
         announced_role: The Raft role that the node last reported.
-        append_term: The term of the latest AppendEntries that the node received. Only messages of another term are
-            checked for being outdated. So this is reset to 0 when any node restarts, to force a new check.
+        append_term: The term of the latest AppendEntries that the node received. To save time, further messages of
+            this term are not checked for being outdated. A restart makes the restarted node's messages outdated, so any
+            restart resets this field to 0.
         append_round: The highest heartbeat number that has arrived in `append_term`.
         append_commit: The highest commit index that has arrived in `append_term`.
         term_at_crash: The node's in-memory term at its last crash.
@@ -43,8 +44,8 @@ class TrackedCluster:
     """Holds the facts about a whole simulated cluster that are needed to measure test coverage.
 
     Attributes:
-        first_rounds: Nodes number their heartbeats and elections. This holds the number from which each node has
-            counted since its last start. A message with a lower number was sent before that start.
+        first_rounds: Each node numbers its heartbeats and elections, and jumps to a higher number when it restarts.
+            This maps each node to that number. A message with a lower number was sent before the restart.
         last_transfer: The target node and the term of the latest leadership transfer.
         commit: The highest index that any node has committed.
         commit_digest: The hash of the log up to that index.

@@ -26,8 +26,8 @@ from splitbrain.raftnode.replica import FOLLOWER, LEADER, LIFE
 from splitbrain.raftnode.storage import Recovered
 
 MIN_LARGE_CLUSTER_NODES = 7
-# These fault types change which nodes can communicate, so the cluster's new state is recorded for test coverage.
-# Crashes and restarts are not listed, because they have their own callbacks.
+# When one of these faults starts or ends, the cluster's state is recorded to measure test coverage. Crashes and
+# restarts are not listed, because `on_crash` and `on_restart` record the state themselves.
 STATE_CHANGING_FAULT_TYPES = ("partition", "clog", "pause")
 
 

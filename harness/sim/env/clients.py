@@ -81,9 +81,9 @@ class SimulatedClient:
         self._advance_operation(None)
 
     def break_connection(self, home_node: str, node: str, host: SimulatedHost) -> bool:
-        """Fails the client's current request if it uses a connection that has just broken. Returns whether it did.
+        """Fails the client's current request if it uses the connection from `home_node` to `node`, which has broken.
 
-        The request is affected if the client runs next to `home_node`, and has sent the request to `node`.
+        `home_node` is the node whose place in the network the client shares. Returns True if a request was failed.
         """
         if not self._attempt_token or (home_node, node) != (self._home_node, self._attempt_node):
             return False
@@ -148,8 +148,9 @@ class SimulatedClient:
     def _schedule_attempt_timer(self) -> None:
         """Makes sure that a timer fires by the deadline of the current request, so that a timeout is detected."""
         deadline_ns = self._attempt_deadline_ns
-        # Timers are never cancelled, so an earlier request's timer may still be pending. Reuse that timer if it fires
-        # by the new deadline. If it fires too early, `_handle_attempt_timer` schedules another.
+        # Timers are never cancelled, so an earlier request's timer may still be pending. If that timer is due at or
+        # before the new deadline, no new timer is needed yet. When it fires, `_handle_attempt_timer` sets a timer for
+        # the remaining time.
         if not self._timer_ns or deadline_ns < self._timer_ns:
             self._timer_ns = deadline_ns
             self._context.scheduler.call_at(deadline_ns, self._handle_attempt_timer, deadline_ns)

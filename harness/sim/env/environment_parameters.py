@@ -95,9 +95,10 @@ class Conditions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     lost_disks: int = 0
 
     def limits_for_node(self, node_index: int) -> tuple[Limits, ...]:
-        """Returns the Raft settings that a node cycles through, switching to the next item at each restart.
+        """Returns the sets of Raft settings that a node uses.
 
-        The result has a single item unless `by_turns` is set.
+        Normally, there is only one set. With `by_turns`, there can be several, and the node switches to the next set at
+        each restart.
         """
         if not self.own_limits:
             return (self.limits,)

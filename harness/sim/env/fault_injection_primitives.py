@@ -38,14 +38,14 @@ class SimulatedFaultContext:
         startup_ns: The time from the start of a process until it accepts connections.
         down_reasons: For each node, the ids of the faults that keep its process down.
         on_death_during_recovery: Called when a process dies during its startup, so that test coverage can count this.
-        pending_crashes: For each node, the latest fault that plans to crash it between two sends or disk writes.
+        pending_crashes: For each node, the latest fault that is waiting to crash it in the middle of its work.
         disk_fault_kinds: For each node, the kinds of its active disk faults.
         failover_seconds: The failover times that `compound` faults have measured.
         starting_since_ns: For each node that is starting, the time at which its process was launched.
         membership_change_count: The number of membership changes that faults have requested.
         power_cut_rngs: For each node, the random generator that decides which unsynced data survives a power cut.
-        builds: For each node, two lists of programs to run. The first is for the version under test, and the second for
-            the version that an upgrade or downgrade switches to.
+        builds: For each node, the version under test and the version that an upgrade or downgrade switches to. Each
+            version is a list of builds, because a node may use different Raft settings after each restart.
     """
 
     scheduler: SimulationScheduler
@@ -202,10 +202,10 @@ def replace_disk(ctx: SimulatedFaultContext, node: str) -> None:
 
 
 def list_corruptible_files(files: SimulatedFiles) -> list[tuple[str, int]]:
-    """Returns (path, size) for the log and snapshot files that a fault may corrupt.
+    """Returns (path, number of corruptible bytes) for the log and snapshot files that a fault may corrupt.
 
-    A fault may flip bits only in the first `size` bytes of a file, because a correct node is sure to detect damage
-    there.
+    The corruptible bytes start at offset 0. They exclude the log's last record, because a node cannot tell damage there
+    from a torn write. A correct node must detect damage anywhere else.
     """
     names = files.names(DATA_DIRECTORY)
     segments = [f"{DATA_DIRECTORY}/{name}" for name in names if is_segment(name)]

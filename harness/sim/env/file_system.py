@@ -41,7 +41,7 @@ class PowerCut(Exception):
 
 @dataclass(slots=True)
 class PowerCutDamage:
-    """Counts what a power cut did to the unsynced writes and names, as evidence that the fault took effect."""
+    """Counts what a power cut did to unsynced writes and directory changes, as evidence that the fault took effect."""
 
     survived: int = 0
     vanished: int = 0
@@ -96,7 +96,7 @@ class _SimulatedInode:
         cached: The bytes that reads see.
         durable: The bytes that are on the disk.
         pending: The unsynced writes in order, as (offset, data). A truncation has None as its data.
-        settled_size: The durable size of the file before the last sync that made it longer.
+        settled_size: The offset at which the most recently synced append starts.
         has_lost_writes: Whether a sync has failed. The cache then shows data that will never reach the disk.
     """
 
@@ -135,7 +135,8 @@ class _SimulatedInode:
 
     def cut_power(self, rng: Random, damage: PowerCutDamage, sector_bytes: int) -> None:
         for offset, data in self.pending:
-            # A truncation can only vanish or survive, whereas an append can also be zero-filled or torn.
+            # At a power cut, an unsynced truncation either vanishes or survives. An unsynced append can also be
+            # zero-filled or torn.
             roll = _random_below(rng, 2 if data is None else 4)
             if roll == 0:
                 damage.vanished += 1
@@ -239,8 +240,8 @@ class SimulatedFiles:
         self.syncs_instantly = True
         self.operations_until_power_cut: int | None = None
         self.next_sync_fails = False
-        # Raft cannot survive even one disk that ignores syncs, because its copy of an entry may complete a majority.
-        # This fault is a control experiment, so a violation is expected.
+        # A disk that ignores syncs can lose an entry that the leader has counted towards a majority. So even one such
+        # disk can make Raft lose committed data. This fault exists to show that the checks notice the loss.
         self.ignores_syncs = False
         self.free_bytes: int | None = None
         self.failed_syncs = 0
@@ -258,9 +259,10 @@ class SimulatedFiles:
     def on_process_killed(self) -> None:
         """Closes all handles and releases all locks, as SIGKILL does. The page cache stays, so no data is lost."""
         self._clear_process_state()
-        # If a sync has failed, drop the cached data that never reached the disk. Linux would keep that data, and a
-        # restarted process would wrongly take it for durable. No program can detect that mistake, so a real machine
-        # must be rebooted (Rebello et al., "Can applications recover from fsync failures?", ATC 2020).
+        # If a sync has failed, drop the cached data that never reached the disk, as a reboot would. Linux keeps that
+        # data until a reboot, so a restarted process would wrongly take it for durable. The simulator is more
+        # forgiving, because no program can detect that mistake (Rebello et al., "Can applications recover from fsync
+        # failures?", ATC 2020).
         for directory in self._directories.values():
             directory.drop_caches_of_failed_syncs()
 
@@ -292,11 +294,10 @@ class SimulatedFiles:
         self._sync_in_progress = None
 
     def settled_size(self, path: str) -> int:
-        """Returns the size that the file had before the last sync that made it longer.
+        """Returns the offset at which the most recently synced append to the file starts.
 
-        In the write-ahead log, this is the start of the last record, because each sync adds one record. A node must
-        detect corruption before this offset. Faults leave the last record alone, because corruption there looks like a
-        torn write.
+        In the write-ahead log, this is the start of the last record, because each sync adds one record. Faults corrupt
+        the log only before this offset, because a node cannot tell a corrupt last record from a torn write.
         """
         return self._find_file(path).settled_size
 
@@ -409,9 +410,9 @@ class SimulatedFiles:
             self.failed_syncs += 1
             target.fail_sync()
             raise OSError(errno.EIO, "Input/output error")
-        # A sync takes time, and a power cut before `complete_sync` finds the data still unsynced. Any further disk
-        # operation completes the sync first. So "write, sync, rename, sync the directory" keeps its order, and only the
-        # last sync of such a sequence can be interrupted.
+        # A sync takes time, so the data becomes durable only when `complete_sync` is called. Any further disk operation
+        # completes the sync first. So in "write, sync, rename, sync the directory", the steps keep their order, and a
+        # power cut can interrupt only the last sync.
         self._sync_in_progress = target
         if self.syncs_instantly:
             self.complete_sync()

@@ -151,7 +151,7 @@ class SimulatedHost:
 
     Attributes:
         up: Whether the process exists. A paused process is up.
-        builds: The builds that the node cycles through, one for each start.
+        builds: Variants of the node's program with different Raft settings. Each restart switches to the next one.
         epoch: A counter that rises when the process starts or dies. Scheduled events carry it, so that events for a
             dead process are ignored.
         start_count: How often the node has started on its current disk.
@@ -451,8 +451,8 @@ def _process_all_inputs(host: SimulatedHost, local_now_ns: int) -> None:
     The process may die in any of these steps. Its input queues are then empty, so the remaining steps do nothing.
     """
     host.has_other_inputs = False
-    # Look for expired client requests only if the node's timer has just fired, because no request can have expired
-    # otherwise. `timer_local_ns` is NEVER after the timer has fired.
+    # The node's timer fires no later than the earliest deadline of a client request. So look for expired requests only
+    # if the timer has just fired, which sets `timer_local_ns` to the constant `NEVER`.
     if host.timer_local_ns == NEVER:
         _call_node_code(host, host.pending_requests.expire_requests, local_now_ns)
     if host.disk.last_durable_persist > host.persisted:

@@ -33,8 +33,8 @@ def record_arrived_requests(cluster: ClusterShadow, node: NodeShadow, event: Arr
     For a write, this records the log index at which the node appended it. For a read, it records the cluster's commit
     index, because the response must reflect all entries up to that index.
 
-    Call this before recording any commits that the node made on the same input. The read arrived before those commits,
-    so it need not reflect them.
+    The node may have committed more entries while it handled `event`. Call this function before recording those
+    commits, because a read that arrived before them need not reflect them.
     """
     core = node.core
     for request in event.requests:

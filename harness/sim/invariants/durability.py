@@ -99,9 +99,9 @@ def _check_transferee_is_caught_up(cluster: ClusterShadow, leader: NodeShadow, t
     decided to send TimeoutNow, and the target cannot have those yet.
     """
     transferee = cluster.nodes.get(transferee_id)
-    # The logs of the leader and its chosen successor may differ in two cases, so skip the check then:
-    # - The leader has just stepped down, and may have changed its log to match another leader.
-    # - The successor is already in a later term, whose leader may have truncated its log.
+    # Skip the check if the target of the leadership transfer may rightly have a different log than the leader:
+    # - The leader has just stepped down, and may have changed its own log to match another leader.
+    # - The target is already in a later term, whose leader may have truncated the target's log.
     if transferee is None or leader.core.role != LEADER or transferee.disk_term > leader.core.term:
         return
     last_index = min(len(leader.digests) - 1, leader.core.durable)

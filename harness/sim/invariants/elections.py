@@ -44,7 +44,10 @@ SENDER_FIELDS = ("leader", "follower", "candidate", "voter")
 
 
 def _carries_future_term(message: Message) -> bool:
-    """Returns whether this is a pre-vote request or grant, whose term must not raise the receiver's term."""
+    """Returns whether `message` requests or grants a pre-vote.
+
+    Such a message names a term that has not begun yet, so the receiver must not adopt that term.
+    """
     if type(message) is VoteReply:
         return message.pre and message.granted
     return type(message) is RequestVote and message.pre
@@ -128,7 +131,7 @@ def _check_higher_term_adopted(node: NodeShadow, message: Message) -> None:
 
     The node may keep its term in these cases:
 
-    - The message is a pre-vote, whose term has not begun yet.
+    - The message requests or grants a pre-vote, whose term has not begun yet.
     - The sender is the node itself, or a member that has lost its disk and so has forgotten its votes.
     - The message is a vote request, which a node may ignore so that a working leader is not deposed.
     """
@@ -157,8 +160,8 @@ def _check_leader_stickiness(node: NodeShadow, event: Arrived, candidate: str, g
     core = node.core
     if not (core.limits.sticky and node.leader and node.role == FOLLOWER):
         return
-    # Allow the vote if the node also received a message that could show that its leader is gone. That can be any
-    # message other than a vote request, or a vote request for a leadership transfer.
+    # Allow the vote if another message in this batch could have shown the node that its leader is gone. So continue
+    # only if all messages are ordinary vote requests, which are not part of a leadership transfer.
     if any(type(message) is not RequestVote or message.transfer for message in event.messages):
         return
     silence_ns = node.host.clock.now() - core.heard_at
@@ -232,17 +235,17 @@ def _check_vote_respects_leases(cluster: ClusterShadow, voter: NodeShadow) -> No
 
 
 def _lease_depends_on_voter(cluster: ClusterShadow, leader: NodeShadow, voter_id: str) -> bool:
-    """Returns whether the leader's read lease would be unsafe if this voter voted for another node now.
+    """Returns whether the leader's read lease would be unsafe if the node `voter_id` voted for another node now.
 
-    A follower that acknowledges a heartbeat promises not to vote for some time. The lease relies on these promises. It
-    starts at the last heartbeat that a quorum has acknowledged.
+    A follower that acknowledges a heartbeat promises not to vote for some time. The leader has a lease while a quorum
+    keeps this promise. So the lease depends on a voter if the leader needs that voter's promise for the quorum.
     """
     core = leader.core
     promises_ns = {node_id: _vote_blackout_ns(node.core.limits) for node_id, node in cluster.nodes.items()}
     follower_rounds = {peer: progress.round_acked for peer, progress in core.progress.items()}
     acked_rounds = {**follower_rounds, leader.id: core.round}
-    # The leader may have got its lease before a membership change. So the nodes that granted the lease may be a quorum
-    # of any configuration in the leader's log.
+    # The lease can be older than the latest membership change, and then comes from a quorum of the earlier members. So
+    # consider every configuration in the leader's log.
     all_groups = [voter_groups(configuration) for _, configuration in leader.configurations]
 
     def quorum_promise_without_voter_ns(min_round: int) -> int:
@@ -254,16 +257,18 @@ def _lease_depends_on_voter(cluster: ClusterShadow, leader: NodeShadow, voter_id
         return max(highest_value_reached_by_quorum(groups, other_promises_ns) for groups in all_groups)
 
     lease_round = max(highest_value_reached_by_quorum(groups, acked_rounds) for groups in all_groups)
-    # The lease comes from the acknowledgements of one heartbeat. If this voter sent none, it is free to vote.
+    # The lease is based on the last heartbeat that a quorum has acknowledged (`lease_round`). A voter that did not
+    # acknowledge that heartbeat is not part of this quorum, so the lease does not depend on it.
     if follower_rounds.get(voter_id, -1) < lease_round:
         return False
-    # This voter is also free to vote if a quorum of other nodes has promised not to vote for a longer time than it has.
+    # The lease does not need this voter if the other nodes form a quorum whose promises all last longer than the
+    # voter's promise.
     if promises_ns[voter_id] < quorum_promise_without_voter_ns(lease_round):
         return False
     if promises_ns[voter_id]:
         return True
-    # This voter's settings let it vote at any time, so a lease must not rely on it. The lease is justified only if a
-    # quorum of other nodes has promised not to vote for a while, by acknowledging any heartbeat.
+    # This voter is configured to vote at any time, so its acknowledgement was no promise. The lease is justified only
+    # if a quorum of other nodes has made a real promise. Otherwise, the leader wrongly relies on this voter.
     return not quorum_promise_without_voter_ns(0)
 
 

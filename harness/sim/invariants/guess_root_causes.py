@@ -1,7 +1,7 @@
 """Guesses the mistake behind an invariant violation, from the cluster's state at the moment of the violation.
 
-Each function returns a `Cause`. Its name separates failures with different root causes, and its explanation helps a
-reader to find the faulty code. No cause affects whether a run fails.
+Each function returns a `Cause`, which has a name and an explanation. The name is used to tell different bugs apart. The
+explanation helps a reader to find the faulty code. These guesses never change whether a run passes or fails.
 """
 
 from __future__ import annotations
@@ -33,8 +33,8 @@ ONE_HALF_OF_JOINT = Cause("one-half", "a majority of one half of the joint confi
 IGNORED_HIGHER_TERM = Cause("ignores-higher-term", "it must adopt a higher term")
 COUNTED_EARLIER_TERM = Cause("earlier-term", "only entries of its own term may be committed by counting replicas")
 STATE_PART_DESCRIPTIONS = {"key": "keys", "client": "client sessions"}
-# To explain a wrong state, the checker tries skipping or repeating each newly applied entry. Every try replays the
-# whole log, which is slow. So the checker tries this only if there are at most this many new entries.
+# If a node's state is wrong, the checker tests whether the node has skipped or repeated one of the entries that it just
+# applied. Each test replays the whole log, which is slow. So this is done only for up to this many entries.
 MAX_REPLAYED_STEP_ENTRIES = 6
 MAX_LISTED_STATE_PARTS = 3
 

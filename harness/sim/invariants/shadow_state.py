@@ -61,8 +61,8 @@ class ObservedHost(Protocol):
     id: str
     core: Core
     up: bool
-    # The sequence number of the latest disk write that the node knows to be durable. A message is held back until the
-    # write that it depends on is durable. All messages that depend on writes up to this one have been sent.
+    # The sequence number of the latest disk write that the node knows to be durable. No outgoing message is still
+    # waiting for this write or an earlier one.
     persisted: int
 
     @property
@@ -116,7 +116,7 @@ class NodeShadow:
     durable_persist: int = 0
     # Maps the sequence number of each unfinished disk write to the hashes of the log entries in that write.
     pending_writes: dict[int, Sequence[bytes]] = field(default_factory=dict)
-    # Maps the number of each unfinished write that truncates the log to the index of the truncation.
+    # Some unfinished disk writes truncate the log. This maps their sequence numbers to the log index of the cut.
     pending_truncations: dict[int, int] = field(default_factory=dict)
     # Maps the number of each unfinished write to the time at which the node requested it.
     persist_issued_ns: dict[int, int] = field(default_factory=dict)
@@ -182,7 +182,8 @@ def serialize_state_machine(state: State) -> bytes:
 class ClusterShadow:
     """Holds what the invariant checker has observed of the whole cluster.
 
-    All lists are indexed by log index, and have a placeholder at index 0.
+    The attributes that are lists have one item per committed entry, after a placeholder at index 0. A log hash is the
+    hash of a log from its start up to some entry.
 
     Attributes:
         leaders: The leader of each term.
@@ -190,7 +191,7 @@ class ClusterShadow:
         digest_by_position: The log hash that was first seen for each (index, term).
         commit_terms: The term of the leader that committed each entry.
         entries: The committed entries.
-        commit_groups: The voters of which a quorum stored the last committed entry. Joint consensus has two such sets.
+        commit_groups: The set of voters under which the last entry was committed, or both sets in joint consensus.
         reference_state: The checker's own correct state machine, with which the nodes' states are compared.
         reference_answers: The correct response to each committed entry.
         reference_fingerprints: A short summary of the correct state after each committed entry.

@@ -3,12 +3,12 @@
 The invariants are the safety properties in figure 3 of the Raft paper, plus stricter rules. The stricter rules expose a
 bug at once, even if it would only rarely lose data. A run ends at its first violation.
 
-For speed, each check looks only at what has changed since the node's previous step (`shadow_state.py`). A step
-therefore costs O(1), or O(nodes) if a quorum must be counted. From time to time, `whole_cluster_checks.py` checks
+For speed, each check looks only at what has changed since the node's previous step (`shadow_state.py`). A typical
+step therefore costs O(1), or O(nodes) if a quorum must be counted. From time to time, `whole_cluster_checks.py` checks
 everything from scratch.
 
-The checker counts quorums itself, and runs its own state machine. It never uses the node's `Rules`, because
-deliberately planted bugs replace that code.
+The checker counts quorums itself, and runs its own state machine. It does not use the node's `Rules` for this,
+because deliberately planted bugs replace that code.
 
 The table lists the invariants by name. Section numbers refer to the Raft paper, or to Ongaro's thesis where stated.
 
@@ -43,7 +43,7 @@ transfer-caught-up       The target of TimeoutNow has the leader's whole log on 
 vote-withheld            A node that hears from a leader grants neither votes nor pre-votes (thesis 4.2.3 and 9.6).
 vote-quorum              A leader has durable votes from a majority of distinct nodes.
 release-order            No message is sent before the disk write that it depends on is durable.
-office-kept              A leader whose disk has hung for too long steps down before it serves anything (thesis 6.2).
+office-kept              A leader whose disk has hung for too long steps down instead of serving (thesis 6.2).
 leader-is-itself         A leader has voted for itself, and names itself as the leader.
 exactly-once             A request is applied once, and its response is the correct result of its own entry.
 commit-not-late          A leader commits an entry as soon as a majority has acknowledged it.
@@ -163,8 +163,8 @@ class InvariantChecker(StepObserver):
             index, committed = core.commit, cluster.committed_digests
             is_catching_up = not as_leader and node.commit < index < len(committed)
             if is_catching_up and index < len(node.digests) and node.digests[index] == committed[index]:
-                # This is a shortcut for the common case. A follower commits entries that are already known to be
-                # committed, so nothing more needs checking.
+                # This is a shortcut for the common case, in which a follower catches up. The checker has already seen a
+                # leader commit the same entries, so nothing more needs checking.
                 node.commit = index
             else:
                 commits.check_commit_change(cluster, node, event, as_leader=as_leader)
