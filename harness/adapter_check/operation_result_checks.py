@@ -1,8 +1,10 @@
 """Checks that each operation of an adapter returns the right result when there are no faults.
 
 The check runs short sequences of operations ("scripts") on one key each, and compares their results with the expected
-ones. docs/systems.md defines the operations. When you add an operation, add a script here, and a test update to
-`count_applied_updates.py`.
+ones. docs/systems.md defines the operations.
+
+When you add an operation, add a script here. If the operation changes data, also add an example of it to
+`list_sample_write_operations` in `count_applied_updates.py`.
 """
 
 from __future__ import annotations

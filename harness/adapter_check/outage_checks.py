@@ -53,8 +53,8 @@ def check_single_leader(fixture: CheckFixture, collector: FindingCollector) -> N
 
 
 def _list_roles_with_leader(fixture: CheckFixture) -> tuple[RoleLayout, ...]:
-    # If the adapter declares no roles (kinds of nodes), any node may be the leader, so return the single group of all
-    # nodes. `roles_with_leader` is empty in that case, because these checks switch off the adapter's `has_leader` flag.
+    # While an adapter is being checked, the harness pretends that the store has no leader. So `roles_with_leader` is
+    # empty unless the adapter declares its own groups of nodes (roles). Fall back to the one group of all nodes.
     return fixture.topology.roles_with_leader or fixture.topology.roles
 
 
@@ -179,8 +179,8 @@ def _send_during_partition(
         network.install_partition(request_links)
         blocked_links += request_links
         results = [fixture.await_result(op_id) for op_id in op_ids]
-        # A client may have retried its update, and that blocked request is then still in its TCP send buffer. Reset the
-        # connections, so that TCP does not deliver the request once the partition heals.
+        # A client may have retried its update while its outgoing traffic was blocked. TCP would deliver that retry once
+        # the partition heals, and the update could then take effect after all. Reset the connections to prevent this.
         network.reset_connections([link for home in fixture.nodes for link in fixture.response_links(home)])
     finally:
         network.heal_partition(blocked_links)

@@ -35,9 +35,8 @@ NO_SHARED_STATE_ADVICE = (
 NO_CACHING_ADVICE = "Send each read to the node, and do not cache responses"
 STORE_IS_STALE = "the store has lost the write or returns a stale state"
 STORE_HAS_CONCURRENCY_BUG = "the store mishandles concurrent clients"
-# This pattern matches the errors for a refused or closed connection. An overloaded store may refuse or close
-# connections, and the client notices this even while the test holds back all responses. So the adapter is not blamed
-# for these errors.
+# This pattern matches the errors for a refused or closed connection. The adapter is not blamed for these errors,
+# because an overloaded store can cause them, even while the test blocks the store's responses.
 CONNECTION_ERROR = re.compile(r"connect-failed|broken: (Connection|BrokenPipe|RemoteDisconnected)|\w*ConnectionError")
 
 
@@ -50,7 +49,7 @@ class ConcurrencyProblem(NamedTuple):
 
 
 class DelayedOperation(NamedTuple):
-    """The result of an operation whose response the check has delayed on the network."""
+    """The result of an operation that ran while the test was holding back the store's responses."""
 
     method: str
     result: ClientResult
@@ -102,8 +101,8 @@ def _report_stale_read(
     other_clients_value = fixture.run_or_raise(read, key, home=other_home, preferred_node=home)
     repeated_value = fixture.run_or_raise(read, key, home=home)
     store_explanation = None
-    # The old value may come from a cache in the adapter, or from the store itself. Mention the store in the report only
-    # if the read really contacts it, and a second client gets the same old value from the same node.
+    # A read keeps returning an outdated value, either because the adapter caches it or because the store is stale.
+    # Suspect the store only if the read really sends a request, and a second client gets the same outdated value.
     if other_clients_value == repeated_value == stale and not fixture.sends_no_request(read, key=key, home=home):
         store_explanation = STORE_IS_STALE
     problem = (

@@ -391,9 +391,8 @@ def _run_steps(
             collector.notes.append(f"{step.description} could not be tried: {error}")
         if len(collector.findings) > earlier_finding_count:
             result.steps_to_repeat.append(step)
-        # A new cluster may have no leader yet, so the first tests keep retrying for `election_seconds`. This test has
-        # finished, which shows that a leader was elected. Unless the test has killed or partitioned nodes, that leader
-        # is still there, and later tests need no such wait.
+        # Checks retry their operations for `election_seconds`, because a new cluster may have no leader yet. Once a
+        # check has finished without disrupting the cluster, assume that there is a leader, and stop allowing that time.
         if not step.is_disruptive:
             election_seconds = 0.0
     result.is_complete = True

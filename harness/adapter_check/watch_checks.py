@@ -43,9 +43,8 @@ def _check_changes(fixture: CheckFixture, collector: FindingCollector) -> None:
         fixture.run_or_raise("write", fixture.new_key(), fixture.new_value())
         revision = fixture.run_or_raise(f, key, value)
         if type(revision) is not int:
-            # Only the `watch` workload needs writes and deletes to return their revision. So just add a note, and do
-            # not fail the adapter. For example, a subclass may have replaced `write` with a method that returns
-            # nothing.
+            # This write or delete did not return its revision, perhaps because a subclass has overridden the method.
+            # Add a note instead of failing the adapter, because only the `watch` workload needs revisions.
             collector.notes.append(f"{f}() does not return the revision of its change, which the workload watch needs")
             return
         changes = _receive_changes(fixture, prefix, revision, resume=resume)
@@ -76,8 +75,8 @@ def _check_delete_of_missing_key(fixture: CheckFixture, collector: FindingCollec
 def _receive_changes(fixture: CheckFixture, prefix: str, revision: int, *, resume: bool) -> list[Any]:
     """Collects the changes that a watch delivers, until it has delivered the change at `revision` or time runs out.
 
-    Progress notifications are ignored. If the store announces `revision` before it delivers the change, that is a bug
-    in the store and not in the adapter. A real test run reports such bugs.
+    Progress notifications are ignored, because a buggy store may send one ahead of the change. This check looks only
+    for bugs in the adapter, and leaves bugs in the store to `splitbrain run`.
     """
     request = {"watcher": 0, "until": revision, "resume": resume}
     deadline = fixture.now_seconds() + REPLICATION_TIMEOUT_SECONDS

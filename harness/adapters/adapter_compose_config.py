@@ -69,9 +69,8 @@ def read_compose_declaration(system: System) -> ComposeDeclaration | None:
     has_command = type(system).command is not System.command
     is_external = system.settings.get("cluster") not in {"local", "docker"}
     if has_command or is_external:
-        # An adapter with its own `command` or an external cluster may be an older one, which uses the name `compose`
-        # for something else. If `compose` is a property, reading it could fail or start containers. So look the
-        # attribute up without evaluating it.
+        # This adapter does not seem to use Docker Compose, so its attribute `compose` may be something unrelated. It
+        # could even be a property that fails or starts containers. So look the attribute up without evaluating it.
         compose = inspect.getattr_static(system, "compose", None)
     else:
         compose = getattr(system, "compose", None)

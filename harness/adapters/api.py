@@ -50,9 +50,9 @@ class NotDone(Exception):
 class OutcomeUnknown(Exception):
     """The operation may or may not have taken effect, and the client must not retry it.
 
-    Other unexpected exceptions also mean "outcome unknown". But after those, the client does retry an update if the
-    store deduplicates retries (`System.deduplicates_retries`). Raise this exception if a retry could not reveal the
-    outcome.
+    Any unexpected exception also means "outcome unknown". The difference matters if the store deduplicates retries
+    (`System.deduplicates_retries`): the client then retries an update after an unexpected exception, but never after
+    this one. Raise it when a retry would not reveal what happened.
     """
 
 
@@ -159,8 +159,8 @@ class Position:
 def readiness_check(method: Callable[[Any, Node], object]) -> Callable[[Any, Node], object]:
     """Decorates an adapter's method `ready(node)`, so that a node counts as started only once `ready` returns true.
 
-    Only an adapter that does not declare `roles` needs this decorator. Such an adapter may be an older one with an
-    unrelated method called `ready`, so the harness cannot rely on the name alone.
+    The decorator is needed because an older adapter may have an unrelated method called `ready`. An adapter that
+    declares `roles` can omit the decorator, because the harness always uses its `ready` method.
     """
     method.is_readiness_check = True  # type: ignore[attr-defined]
     return method

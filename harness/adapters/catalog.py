@@ -282,8 +282,8 @@ def compute_store_digest(
         return _hash_files(loaded.sources, deployment.compute_digest())
     if image_id:
         return _hash_files(loaded.sources, image_id)
-    # Ignore files that git does not track. Otherwise, a log file written into the store's repository would look like a
-    # change to the store. The digest has the form "TRACKED+UNTRACKED", so take the part before the "+".
+    # The hash of the store's sources has the form "TRACKED+UNTRACKED". Use only the first part, which covers the files
+    # that git tracks. Otherwise, a log file written into the store's repository would look like a code change.
     tracked_digest = str(loaded.settings.get("facts", {}).get("digest", "")).partition("+")[0]
     choice = msgspec.structs.replace(choice, settings={"run": "digest", "workloads": [], **loaded.settings})
     return _hash_files([*loaded.sources, *find_files_in_start_commands(choice, loaded.capabilities)], tracked_digest)
@@ -370,8 +370,8 @@ def _load_and_build(
     if explanation := explain_why_real_clusters_cannot_run():
         raise ClusterError(explanation)
     add_sbin_to_path()
-    # `build` tells the adapter which version of the store to start. Leave it empty if the adapter has nothing to
-    # choose: either the user wants the default version, or the harness starts a container image.
+    # `build` tells the adapter which version of the store to start. It is empty for the default version. It is also
+    # empty for a container image, because the harness starts the image itself.
     build = "" if is_image_build or choice.build == DEFAULT_BUILD else choice.build
     choice = msgspec.structs.replace(
         choice, build=build, libraries=install_adapter_libraries(Path(choice.file), print_message)

@@ -95,7 +95,7 @@ class WorkerPipe(msgspec.Struct, tag="pipe"):
 class ClientStart(msgspec.Struct, tag="start"):
     """The message that tells a client process to load the adapter and start its clients.
 
-    Each client receives its operations on a pipe. The harness sends all those pipes (`WorkerPipe`) before this message.
+    Before this message, the harness sends one `WorkerPipe` message for each client.
     """
 
     choice: AdapterChoice
@@ -163,7 +163,7 @@ ControlMessage = WorkerPipe | ClientStart | AdapterCall | StartPolling
 
 
 class ClientDaemon:
-    """Runs the clients of one node, and serves the harness's calls of the adapter."""
+    """Runs the clients of one node. It also calls adapter methods, such as `is_leader`, when the harness asks."""
 
     def __init__(
         self,

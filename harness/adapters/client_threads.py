@@ -81,9 +81,9 @@ MAX_BACKOFF_SECONDS = 0.2
 # If a client cannot connect to a node, all clients in this process skip that node in their retries for this long.
 # Otherwise, they would retry it hundreds of times a second during an outage. First attempts never skip a node.
 UNREACHABLE_SECONDS = 0.1
-# An operation that has already tried every node also skips the nodes that refused a request (`NotDone`) within this
-# time. The time is short, because such a node may become the leader at any moment. Some bugs show only if requests
-# reach a new leader in its first milliseconds.
+# Once an operation has tried every node, its retries skip any node that refused a request within this time. The time is
+# short, because that node may become the leader at any moment. Some bugs show only in a new leader's first
+# milliseconds.
 REFUSAL_SECONDS = 0.03
 GRACE_SECONDS = 0.25  # An adapter method counts as hung if it has not returned this long after its deadline.
 MIN_ATTEMPT_TIMEOUT_SECONDS = 0.05
@@ -266,8 +266,8 @@ class AdapterClient:
         self.overdue_at = math.inf  # At this value of time.monotonic(), the current operation is abandoned.
         self._group = group
         self._connections: dict[str, Any] = {}
-        # This dict maps a node's name to the address that its connection really leads to. The two can differ: a client
-        # library that is asked to connect to one node may look up the leader and connect there instead.
+        # For each node, this dict holds the address that the client is really connected to. That may be another node's
+        # address, because some client libraries look up the leader and connect to it instead.
         self._connection_addresses: dict[str, str] = {}
         self._contacted_addresses: dict[str, set[str]] = {}  # These are all addresses that each connection has used.
         self._program: ProgramSession | None = None
@@ -399,9 +399,12 @@ class AdapterClient:
     def _may_retry(self, attempt: OperationAttempt, *, is_read: bool) -> bool:
         """Returns whether the operation should be sent again after this attempt.
 
-        An attempt that produced a result, such as a success or a compare-and-set mismatch, ends the operation.
-        Otherwise, a retry must not be able to apply an update twice. That holds for a read, for an update that
-        certainly had no effect, and for any update if the store deduplicates retries.
+        An attempt that produced a result, such as a success or a compare-and-set mismatch, is never retried. Other
+        attempts are retried only if no update can be applied twice:
+
+        - The operation is a read.
+        - The attempt certainly had no effect.
+        - The store deduplicates retries.
         """
         if attempt.status:
             return False
@@ -580,9 +583,8 @@ class AdapterClient:
             return _rejected_attempt(node_name, "cas-refused", {})
         if request.f == RECEIVE and result is not None:
             element, acknowledge = result
-            # To test that a queue redelivers unacknowledged messages, the harness can ask this client to drop the
-            # message. It does so by setting `request.value`. The client then acts as if it had died before
-            # acknowledging.
+            # If `request.value` is set, act as if this client had died before acknowledging the message. The harness
+            # uses this to test that the queue redelivers unacknowledged messages.
             if request.value:
                 acknowledge = _simulate_lost_client
             result = self._acknowledge_element(node_name, element, acknowledge, timeout_seconds)
@@ -643,8 +645,8 @@ class AdapterClient:
             self._connections[node.name] = connection
             self._connection_addresses[node.name] = last_contacted_address()
             self._contacted_addresses[node.name] = set(contacted_addresses())
-        # For a store that needs no connection, `connect` returns the `Node` itself. A `Node` also carries an
-        # operation's timeout and id. The cached one has those of an earlier operation, so return an updated copy.
+        # For a store that needs no connection, `connect` returns a `Node`, which is cached like a connection. The
+        # cached `Node` still holds the timeout and id of an earlier operation, so return a copy with current values.
         if isinstance(connection, Node):
             return copy_node(connection, seconds=node.seconds, operation=node.operation)
         return connection
@@ -667,7 +669,8 @@ def copy_node(node: Node, **changes: Any) -> Node:
     The speed matters because a `Node` is copied twice for each request to the store.
     """
     if type(node) is not Node:
-        return replace(node, **changes)  # An adapter's subclass of Node may have its own constructor or slots.
+        # Use the slow path for a subclass, which may have its own constructor or slots.
+        return replace(node, **changes)
     copy = object.__new__(Node)
     copy.__dict__.update(node.__dict__, **changes)
     return copy
@@ -681,8 +684,8 @@ def _was_refused(attempt: OperationAttempt) -> bool:
 def _refused_attempt(node_name: str, error: Exception, redirect: str | None, body: dict[str, Any]) -> OperationAttempt:
     """Returns the record of a request that had no effect, so that the client may retry the operation.
 
-    Either the node responded with a refusal, or it could not be reached. The record's field `definite` is true only in
-    the first case.
+    The record's field `definite` means "the node itself has refused the request". It is false if the node could not be
+    reached.
     """
     return OperationAttempt(
         node_name, error=describe_error(error), sent=False, definite=redirect is not None, body=body
@@ -755,7 +758,7 @@ def _call_operation_method(system: System, request: OperationRequest, connection
 
 
 def _find_ignored_http_error(request: OperationRequest, result: Any) -> str | None:
-    """Returns a message if a method returned normally although its last HTTP response was an error, or else None."""
+    """Returns a message if the adapter has reported success although the store sent an HTTP error, or else None."""
     if status := ignored_error_status():
         return f"did not look at an answer with status {status}"
     if result is None and (request.is_declared_read or _method_name(request) in OPERATIONS_WITH_RESULT):
@@ -815,9 +818,8 @@ def enforce_deadlines(clients: dict[int, AdapterClient], group: ClientGroup, cal
         first_overdue_at = min(map(attrgetter("overdue_at"), clients.values()), default=math.inf)
         if first_overdue_at <= now:
             replace_timed_out_clients(clients, group, now)
-        # Wake up at the next deadline, but after GRACE_SECONDS at the latest, to notice operations that start during
-        # the sleep. That is early enough, because every operation may run for at least GRACE_SECONDS before it is
-        # abandoned.
+        # Sleep until the next deadline, but for at most GRACE_SECONDS. An operation that starts during the sleep is
+        # allowed to run for at least GRACE_SECONDS, so this loop cannot oversleep its deadline.
         deadlines = [now + GRACE_SECONDS, first_overdue_at]
         if calls is not None:
             deadlines += calls.report_overdue(now)

@@ -144,7 +144,7 @@ class ClusterOperator:
         return {"configured": current.index, "voters": sorted(voters)}
 
     def transfer_leadership(self, leader: str, transferee: str) -> str:
-        """Asks `leader` to hand over to `transferee`. Returns the new leader according to its response, or else ""."""
+        """Asks `leader` to hand over to `transferee`. Returns the new leader that the response names, or else ""."""
         return str(self._call_adapter(leader, "transfer_leadership", (transferee,), CHANGE_TIMEOUT_SECONDS) or "")
 
     def take_snapshot(self, node: str) -> bool:

@@ -32,9 +32,8 @@ def bind_arguments_to_adapter_method(
     call. Returns None if the method expects its arguments as strings instead.
     """
     value = request.value
-    # If the workload has user-defined invariants (`passes_values`), always pass the items as separate arguments.
-    # Otherwise, do so only if the method needs several arguments. An older adapter's `method(client, key, value)`
-    # expects the whole value as one string.
+    # Do not unpack the value if the method can take it as one argument, because older adapters expect a single string.
+    # Workloads with user-defined invariants set `passes_values`, and their values are always unpacked.
     if not request.passes_values:
         if request.f in BUILTIN_OPERATIONS_WITH_SEVERAL_ARGUMENTS or not isinstance(value, list | dict):
             return None

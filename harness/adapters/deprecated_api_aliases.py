@@ -3,8 +3,8 @@
 For example, `is_leader` used to be called `leads`. An adapter class may define either name, and the other name becomes
 an alias for it. So old and new adapters can subclass each other, and `super()` works with both names.
 
-An old adapter may define `leads` and also have an unrelated helper called `is_leader`. No alias is created then. To
-avoid calling such a helper by mistake, the harness always calls `leads` (see `get_member_by_any_alias`).
+The harness itself always calls the old name (see `get_member_by_any_alias`), because an old adapter may use the new
+name for an unrelated helper. Such a helper is left alone, and does not become an alias.
 
 The old names of classes and functions, such as `ask`, are at the end of `api.py`.
 """
@@ -41,8 +41,8 @@ CURRENT_NAMES = {earlier: current for current, earlier in EARLIER_NAMES.items()}
 class MemberAlias:
     """A descriptor that gives a second name to the method or attribute `target` of the class `owner`.
 
-    The alias always refers to the definition in `owner`, even if a subclass overrides `target`. Otherwise, an override
-    that calls the alias through `super()` would call itself forever.
+    The alias ignores overrides in subclasses, to avoid endless recursion. For example, a subclass's `is_leader` may
+    call `super().leads()`. That call must reach the base class, and not the subclass's `is_leader` again.
     """
 
     def __init__(self, owner: type, target: str) -> None:
@@ -93,7 +93,7 @@ def copy_attribute_to_alias(adapter: object, name: str, value: object) -> None:
     if current not in ATTRIBUTE_ALIASES or _has_name_conflict(type(adapter), current):
         return
     if inspect.isdatadescriptor(inspect.getattr_static(type(adapter), name, None)):
-        # A property's old and new name already share one getter and setter, so both names see the new value.
+        # The attribute is a property. Its old and new name share one getter and setter, so there is nothing to copy.
         return
     other_name = EARLIER_NAMES[current] if name == current else current
     object.__setattr__(adapter, other_name, value)
@@ -127,8 +127,8 @@ def _has_name_conflict(adapter_class: type, current: str) -> bool:
     """Returns whether an adapter uses an old and a new name, such as `leads` and `is_leader`, for different things."""
     definitions = _find_definitions(adapter_class, current)
     if len({owner for owner, _ in definitions}) < len(definitions):
-        # One class defines both the old and the new name, such as `leads` and `is_leader`. If they meant the same
-        # thing, one definition would have been enough. So assume that they are unrelated.
+        # One class defines both names, such as `leads` and `is_leader`. Treat this as a conflict, because an author
+        # would hardly define the same method twice.
         return True
     defined_names = {name for _, name in definitions}
     for owner, name in definitions:

@@ -73,8 +73,10 @@ class PersistentErrorDetector:
     def record_error(self, call: Hashable, now_ns: int, *, healthy: bool = False) -> bool:
         """Records an error such as `TypeError` in an adapter call. Returns True if the adapter evidently has a bug.
 
-        That is the case after PERSISTENT_COUNT errors that span at least `duration_ns`. Pass `healthy=True` if no
-        injected fault can have caused the error.
+        That is the case after PERSISTENT_COUNT errors that span at least `duration_ns`.
+
+        `healthy=True` means that no injected fault can have caused the error. Once a call has succeeded, only such
+        errors are counted for it.
         """
         # Do not blame the adapter if this call has worked before and a fault may have caused the error. Most likely,
         # the fault made the store send a malformed response.

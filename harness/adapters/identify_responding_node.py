@@ -3,9 +3,9 @@
 A client is told which node to use, but the adapter or its client library may pick another one. The field `node` in the
 history can then be wrong.
 
-Correcting that field could rename a failure, for example from `stale-read/leader` to `stale-read/follower`. Users'
-lists of known failures would then stop matching. So the right node is stored separately in RESPONDERS_FILE, and is used
-only in text for the user.
+The right node is stored separately in RESPONDERS_FILE, and is used only in text for the user. The history is not
+corrected, because failures get their labels from it, such as `stale-read/leader`. If those labels changed, users' lists
+of known failures would stop matching.
 
 This module runs in the adapter's environment, so it uses only the standard library and msgspec.
 """
@@ -26,9 +26,8 @@ from splitbrain.harness.cluster import OperationAttempt
 RESPONDERS_FILE = "responders.jsonl"
 # This placeholder is recorded if an external client program does not say which node responded to its request.
 UNKNOWN_NODE = "?"
-# If a request was served by another node than the history shows, `OperationAttempt.body` names that node under this
-# key. A new field in `OperationAttempt` would be cleaner, but would change the hash by which each simulated run is
-# identified.
+# The node that really served a request is stored under this key in `OperationAttempt.body`. It has no field of its own,
+# because adding a field would change the hash that identifies each simulated run.
 RESPONDER_KEY = "responder"
 
 
@@ -57,9 +56,10 @@ def record_responding_node(attempt: OperationAttempt, responder: str | None) -> 
 
 
 def get_actual_responding_node(attempts: Sequence[OperationAttempt]) -> str | None:
-    """Returns the node that really responded to an operation, if the history shows a different node for it.
+    """Returns the node that really responded to an operation, if the history does not already name that node.
 
-    Returns "" if the responding node is unknown, and None if there is nothing to correct.
+    This happens when a client library picks a node by itself. Returns "" if the responding node is unknown, and None if
+    there is nothing to correct.
     """
     if attempts and attempts[-1].has_response and isinstance(attempts[-1].body, dict):
         return attempts[-1].body.get(RESPONDER_KEY)
@@ -74,8 +74,8 @@ def has_contacted_several_nodes(
         return False
     port = last_address.rpartition(":")[2]
     node_addresses = {node.address for node in nodes}
-    # Ignore helper connections that carry no operations, such as a Redis client's connection to a sentinel. Operations
-    # go either to a node's declared client port, or to the port that the library has contacted last.
+    # Count only connections that can carry operations: those to a node's client port, or to the port that was used
+    # last. For example, this leaves out a Redis client's connection to a sentinel.
     candidates = [address for address in addresses if address in node_addresses or address.endswith(f":{port}")]
     return len(set(map(resolve_node, candidates))) > 1
 

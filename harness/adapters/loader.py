@@ -262,8 +262,8 @@ def _configure_adapter(system: System, choice: AdapterChoice) -> None:
         if is_missing and hasattr(adapter_class, fallback):
             setattr(system, name, getattr(system, fallback))
     system.build = choice.build
-    # `source` is the folder in which the harness has built the store. If there is no such folder, leave the attribute
-    # alone, because the adapter may use the name `source` for something of its own.
+    # Set `system.source` only if the harness has built the store, in which case it names the folder of that build.
+    # Other adapters may use the attribute `source` for their own purposes.
     if choice.source:
         system.source = Path(choice.source)
     defaults = {name: values[0] for name, values in read_declared_settings(adapter_class).items()}
@@ -325,8 +325,8 @@ def _list_public_methods(adapter_class: type[System]) -> set[str]:
     methods = {
         CURRENT_NAMES.get(name, name)
         for name, _ in inspect.getmembers(adapter_class, callable)
-        # Skip the new names of renamed methods, such as `is_leader`, because an old adapter may use them for unrelated
-        # helpers. A real `is_leader` is still found, because it automatically gets its old name `leads` as an alias.
+        # Find each renamed method by its old name only, such as `leads` for `is_leader`. An old adapter may use the new
+        # name for an unrelated helper. New adapters are covered too, because they get the old name as an alias.
         if not name.startswith("_") and name not in EARLIER_NAMES
     }
     if _has_outdated_delete(adapter_class):
@@ -382,8 +382,8 @@ def _read_optional_declarations(system: System) -> _OptionalDeclarations:
 def _read_role_declarations(system: System, role_counts: Mapping[str, int]) -> dict[str, Any]:
     """Reads the adapter's `roles` (kinds of nodes), its default `faults`, and whether it has a `ready` method.
 
-    An adapter without roles may be old, and use the names `faults` and `ready` for something else. So its `faults` is
-    ignored, and its `ready` counts only if it is decorated with `@readiness_check`.
+    Older adapters may use the names `faults` and `ready` for something else. So both count only if the adapter declares
+    `roles` or `compose`. A `ready` method with the decorator `@readiness_check` always counts.
     """
     adapter_name = type(system).__name__
     has_leader = "is_leader" in _list_public_methods(type(system))
@@ -392,8 +392,8 @@ def _read_role_declarations(system: System, role_counts: Mapping[str, int]) -> d
         if not compose and not (_mentions_roles(system) and declares_roles(getattr(system, "roles", None))):
             return {"has_readiness_check": _is_ready_marked_as_readiness_check(system)}
         defaults = RoleDefaults(system.port, system.run_as, system.durable, system.fails_fast, has_leader)
-        # With Docker Compose, the nodes of each role depend on the Compose file. The harness fills them in later, after
-        # it has loaded that file.
+        # If the adapter uses Docker Compose, its nodes are not known until the Compose file has been loaded. So leave
+        # the groups of nodes (`roles`) empty for now.
         roles = () if compose else assign_node_names_to_roles(system.roles, role_counts, defaults)
     except RoleError as error:
         raise AdapterError(f"{adapter_name}.{error}") from error
@@ -421,9 +421,8 @@ def _is_ready_marked_as_readiness_check(system: System) -> bool:
 def _mentions_roles(system: System) -> bool:
     """Returns whether it is safe to read the adapter's attribute `roles`.
 
-    An older adapter may have an unrelated property called `roles`, which fails without a running cluster. An adapter
-    that really declares roles has to create `Role` objects. So a property is read only if the source code contains
-    "Role(".
+    A plain attribute is always safe. A property may be an older adapter's unrelated code, which fails without a running
+    cluster. So a property counts as safe only if the adapter's source code contains the text "Role(".
     """
     if not isinstance(inspect.getattr_static(system, "roles", None), property):
         return True
@@ -442,8 +441,8 @@ def _apply_options_and_prepare(system: System, choice: AdapterChoice) -> LoadRes
     If the store must first be built from its repository, returns without calling `prepare`.
     """
     varied_options = _choose_varied_options(system, choice)
-    # The harness passes the number of nodes in the setting `node_count`. Release 0.2.0 did not, so an adapter from that
-    # time may declare its own setting of that name. Such an adapter keeps its own default.
+    # The setting `node_count` normally holds the number of nodes. But an adapter written for release 0.2.0 may declare
+    # a setting of that name itself. In that case, use the adapter's default instead of the harness's value.
     if declared_node_counts := read_declared_settings(type(system)).get("node_count"):
         system.settings = {**system.settings, "node_count": declared_node_counts[0]}
     system.settings = {**system.settings, **parse_set_options((*varied_options, *choice.options), type(system))}

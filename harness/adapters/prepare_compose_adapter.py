@@ -148,9 +148,9 @@ def _validate_services_of_roles(project: Project, roles: Mapping[str, Role], one
 
 
 def _complete_role(project: Project, name: str, role: Role) -> Role:
-    """Returns a copy of `role` with details from the Compose file filled in.
+    """Completes the description of one kind of node (`role`) from the Compose file, and returns the new copy.
 
-    The details are the number or the names of the role's nodes, and whether a node may exit and expect a restart.
+    The Compose file supplies the number or the names of the nodes, and whether a node may exit and expect a restart.
     """
     services = [project.services[service] for service in role.services]
     fails_fast = role.fails_fast

@@ -143,7 +143,7 @@ def read_custom_faults(adapter: System) -> dict[str, CustomFaultDeclaration]:
 def _has_custom_faults(values_by_name: Mapping[Any, Any]) -> bool:
     """Returns whether a dict contains a subclass or an instance of `CustomFault`.
 
-    If it does not, the dict is probably an older adapter's unrelated attribute that is also called `custom_faults`.
+    This check is needed because an older adapter may use the attribute name `custom_faults` for something else.
     """
     return any(
         isinstance(value, CustomFault) or (isinstance(value, type) and issubclass(value, CustomFault))

@@ -74,8 +74,8 @@ class EventStream:
         self.events: list[Change | Progress] = []
         self.taken_count = 0
         self.error: Exception | None = None
-        # Set to stop this stream. A blocked generator cannot be interrupted, so it is closed only when its next event
-        # arrives.
+        # Setting this flag stops the stream. The adapter's `watch_changes` generator cannot be interrupted while it
+        # waits, so it is closed only when its next event arrives.
         self.is_abandoned = False
 
     def read_to_end(self, system: Any, nodes: Sequence[Node], prefix: str, await_result: AwaitResult) -> None:
@@ -169,8 +169,8 @@ class WatcherGroup:
         deadline = time.monotonic() + node.seconds * WAIT_SHARE_OF_TIMEOUT
         watcher = self._watchers.setdefault((prefix, request.watcher), Watcher())
         if request.until is not None:
-            # This call waits until the watch reaches the revision `request.until`. Let connecting time out before that
-            # wait ends. Otherwise, an unresponsive node would look like a watch that has stopped delivering events.
+            # Use a connection timeout that is shorter than the wait for the revision `request.until`. An unresponsive
+            # node then causes an error, instead of looking like a watch that has stopped delivering events.
             node = replace(node, seconds=min(node.seconds / 2, MAX_CONNECT_SECONDS))
         with watcher.lock:
             if request.resume or request.jump is not None:

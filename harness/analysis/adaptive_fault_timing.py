@@ -1,7 +1,7 @@
 """Adapts the timing of faults to the speed of the store, by delaying new faults and prolonging active ones.
 
-- A fault that removes the leader is prolonged until another node is elected (`detect_leader_failover.py`). It is
-  normally not prolonged beyond half the length of the run's fault period.
+- A fault that removes the leader is prolonged until another node is elected (`detect_leader_failover.py`). The limit
+  is normally half of the time that the run has planned for all faults.
 - No new fault starts while such an election is pending.
 - No new fault starts while the cluster is still recovering (`harness/faults/delay_faults_until_recovery.py`).
 - Some faults must run alone. Such a fault waits until all other faults are over, and later faults wait for it.
@@ -59,8 +59,8 @@ class FaultTiming:
             return True
         if any(self.would_exceed_outage_limit(fault, unrecovered) for fault in scheduler.timed_faults_due_by(now_ns)):
             return True
-        # If the run has tested too little, it is extended with extra faults, and `planned_faults_end_ns` is set. The
-        # extra faults need no delay, because they are already injected one after another.
+        # `planned_faults_end_ns` is set once a run is being extended with extra faults. Those faults need not wait for
+        # the cluster to recover here, because they are already injected one after another.
         if not self._paces_faults() or self._is_replay or log.planned_faults_end_ns:
             return False
         # Delay new faults while an earlier fault has not been applied yet. For example, a power cut may be waiting for

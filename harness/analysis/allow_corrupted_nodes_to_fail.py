@@ -34,7 +34,8 @@ MAX_LISTED_DAMAGE = 8
 def corrupted_nodes(log: RunLog, at_ns: float = math.inf) -> set[str]:
     """Returns the nodes whose disks a bit-rot fault may have corrupted by the time `at_ns`.
 
-    Some clusters report which nodes were really damaged. On other clusters, every target of a bit-rot fault counts.
+    If nodes report corruption themselves (`reports_corrupted_nodes`), these are the nodes that have refused to start.
+    Otherwise, every target of a bit-rot fault counts.
     """
     if log.capabilities.reports_corrupted_nodes:
         return set(log.refused_starts)

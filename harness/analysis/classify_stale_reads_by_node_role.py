@@ -31,8 +31,8 @@ ELECTION_REPORT_DELAY_NS = 500 * MILLISECOND
 CATCH_UP_AFTER_RESTART_NS = 2 * SECOND
 EXPLAINED_ROLES = {
     UNKNOWN_ROLE: {RESTARTED},
-    # If followers serve stale reads, a new leader may do so too, because it may still lag behind. Elections are also
-    # reported late, so it may still have been a follower. But that bug cannot explain stale reads from a stable leader.
+    # A bug that lets followers serve stale reads can also affect a new leader, which may still lag behind or may not
+    # really have been the leader yet. The same bug cannot explain stale reads from an established leader.
     FOLLOWER: {DEPOSED_LEADER, RESTARTED, NEW_LEADER},
     RESTARTED: {DEPOSED_LEADER},
     LEADER: {NEW_LEADER},
@@ -41,7 +41,7 @@ EXPLAINED_ROLES = {
 
 
 class NodeRoles:
-    """Looks up the roles of nodes, from the elections, resignations, kills and restarts of a run."""
+    """Looks up whether a node was a leader, a follower, a deposed leader or just restarted at some time in a run."""
 
     def __init__(self, log: RunLog) -> None:
         self._time_scale = max(1.0, log.plan.time_scale)
@@ -96,10 +96,10 @@ def was_elected_during_operation(elected_ns: int, start_ns: int, end_ns: int, ti
 
 
 def pick_one_role_per_stale_read_bug(roles: Iterable[str]) -> list[str]:
-    """Returns one node role for each separate bug behind a run's stale reads, the most frequent role first.
+    """Takes the role of the node behind each stale read, and returns the roles that point to separate bugs.
 
-    `roles` lists who served each stale read. For example, ["follower", "deposed-leader"] gives ["follower"]. One bug
-    explains both: if followers serve reads without asking the leader, deposed leaders will do so too.
+    For example, ["follower", "deposed-leader"] gives ["follower"]. One bug explains both: if followers serve reads
+    without asking the leader, deposed leaders will do so too. The most frequent role comes first.
     """
     counts = Counter(roles)
     explained = {other for role in counts for other in EXPLAINED_ROLES.get(role, ())}

@@ -100,9 +100,8 @@ def check_workload_history(workload: str, events: Events, store_consistency: str
     for other in check_remaining_invalid_keys(workload, events, verdict):
         if other.rule in RULES_FORBIDDEN_AT_EVERY_LEVEL:
             return msgspec.structs.replace(other, operations=verdict.operations, per_key=verdict.per_key)
-    # Some results are wrong under every consistency model, such as a wrong total of bank balances. The checker's
-    # algorithms "answers" and "totals" find those, and `verdict.way` names the algorithm that was used. For such a
-    # result, it is pointless to try a model weaker than linearizability.
+    # Try a weaker consistency model only if that could help. Some results are wrong under every model, such as a wrong
+    # total of bank balances. The checker marks those by setting `verdict.way` to "answers" or "totals".
     if verdict.verdict != "invalid" or verdict.way in {"answers", "totals"}:
         return verdict
     return _check_weaker_consistency(consistency, verdict, events, check_linearizability)
@@ -203,7 +202,7 @@ def _drop_overwritten_writes(events: Events) -> Events:
 
 
 def check_remaining_invalid_keys(workload: str, events: Events, verdict: Verdict) -> Iterator[Verdict]:
-    """Yields a verdict for each invalid key that `verdict` does not already explain.
+    """Checks the other invalid keys besides the one that `verdict` describes, and yields a verdict for each.
 
     Different keys may reveal different bugs. At most `MAX_OTHER_KEYS` keys are checked.
     """

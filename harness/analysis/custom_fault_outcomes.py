@@ -1,7 +1,7 @@
 """Finds the user-defined faults that had no effect, possibly because another fault interrupted them.
 
-Normally, a fault without effect makes a run inconclusive. But a user-defined fault, such as a backup, may well fail if
-a node is killed in the middle of it. That is a useful test in itself, so the run can still pass.
+Normally, a run is inconclusive if one of its faults had no effect. Interrupted user-defined faults are exempt. For
+example, killing a node during a backup is a useful test, even though the backup then never completes.
 """
 
 from __future__ import annotations
@@ -32,9 +32,9 @@ def find_interrupted_custom_faults(log: RunLog) -> set[str]:
 
 
 def count_effective_faults_of_interrupted_types(log: RunLog) -> dict[str, int]:
-    """Returns how often each type of user-defined fault took effect in this run.
+    """For each type of user-defined fault that was ever interrupted, returns how often that type took effect.
 
-    A type is included only if at least one fault of that type was interrupted by another fault.
+    An interrupted fault need not take effect itself, but the run can pass only if another fault of its type did.
     """
     interrupted_ids = find_interrupted_custom_faults(log)
     effective_ids = {step.fault for step in log.fault_steps if step.phase == FaultPhase.TOOK_EFFECT}

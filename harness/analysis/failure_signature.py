@@ -70,8 +70,8 @@ def normalize_rule_name(rule: str) -> str:
 
 def mask_variable_parts(message: str) -> str:
     """Replaces the names, numbers and values in the message of an assertion with `#`, as they differ between runs."""
-    # The message may have been masked before, and so have `#` in place of numbers. Turn every number and every `#` into
-    # "0", so that the patterns below treat masked and unmasked messages alike.
+    # The message may already contain `#` from an earlier call of this function. Turn every number and every `#` into
+    # "0" first, so that the patterns below handle both alike.
     message = re.sub(r"[\d#]+", "0", message)
     while (shorter := BRACKETED_VALUE.sub("#", message)) != message:
         message = shorter

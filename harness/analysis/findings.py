@@ -96,7 +96,7 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
     def lines(self) -> list[str]:
         """Returns the `evidence` text as a list of lines: first a headline, then one fact per line.
 
-        Evidence that is plain prose is returned as a single item.
+        Only some checks write their evidence in that form. For all other checks, the whole text is the only item.
         """
         if self.check in CHECKS_WITH_MULTILINE_EVIDENCE or self.is_broken_user_invariant:
             return self.evidence.split("\n")

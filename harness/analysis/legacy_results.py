@@ -19,8 +19,8 @@ from splitbrain.checker import rules
 from splitbrain.harness.analysis.findings import INTERRUPTED_MESSAGE, MISSED_UPDATE, Finding
 from splitbrain.harness.outcome import Check, Outcome
 
-# Each row is (phrase in an old release's message, old signature, current rule name). The first row whose phrase occurs
-# in the message is used.
+# Each row holds a phrase from an old release's failure message, that release's label for the failure, and the current
+# label. The first row whose phrase occurs in the message is used.
 ANOMALY_PHRASES = (
     ("answered as failed", "an update that was refused took effect", "refused-update-happened"),
     ("failed and did nothing", "an update that was refused took effect", "refused-update-happened"),
@@ -38,8 +38,8 @@ ANOMALY_PHRASES = (
     ("came after", "a stale read", "stale-read"),
 )
 RULE_BY_OLD_SIGNATURE = {signature: rule for _, signature, rule in reversed(ANOMALY_PHRASES)}
-# Maps a phrase from an old release's failure message to the current name of the mistake that it describes. The name
-# tells apart different mistakes that break the same invariant.
+# Different bugs can break the same invariant. This dict maps a phrase from an old release's failure message to the
+# current name of the specific cause.
 CAUSE_BY_PHRASE = {
     "must not count itself": "counts-itself",
     "one half of the joint": "one-half",
@@ -88,9 +88,8 @@ CAUSE_BY_PHRASE = {
     "knows to have lost its own": "follows",
     "and lost what was committed": "lost",
 }
-# Old releases reported a broken invariant as "<invariant>: <text>". For the invariants in this set, the text may name
-# one specific cause. So an unrecognized text must not be dropped. In a list of known failures, "<invariant>" alone
-# would hide the violations with all other causes too.
+# Old releases labelled a broken invariant as "<invariant>: <text>". For the invariants in this set, the text can name a
+# specific cause. Such a label must not be shortened to "<invariant>", which would match failures with any cause.
 RULES_SIGNED_BY_CAUSE = {
     "commit-on-quorum",
     "configuration-in-force",
@@ -236,9 +235,8 @@ def migrate_legacy_failure_signature(signature: str) -> str:
         return prefix
     if cause := _find_cause_in_message(rest):
         return f"{prefix}/{cause}"
-    # Shorten an old "<invariant>: <text>" to "<invariant>" only if the text names no specific cause. In a list of known
-    # failures, the short form covers every cause, so it could hide unrelated bugs. An unrecognized cause is left
-    # unchanged, and then matches no failure at all.
+    # If the old label names a cause that is not recognized, keep the label unchanged, so that it matches no failure.
+    # Returning just the invariant's name would match every cause, and could hide unrelated bugs.
     return signature if _names_a_cause(prefix, rest) else prefix
 
 

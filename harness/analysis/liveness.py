@@ -39,8 +39,8 @@ def findings_for_missing_final_reads(log: RunLog, exited_nodes: set[str]) -> lis
         return [Finding(Outcome.INFRASTRUCTURE, Check.INFRASTRUCTURE_ERROR, evidence=evidence)]
     unresponsive = {node for _, node in log.unresponsive_nodes}
     corrupted = corrupted_nodes(log)
-    # A node whose disk was corrupted on purpose is allowed to stop responding. But every key must still be readable
-    # from some other node. If a key is not, the corruption alone does not explain the failure.
+    # A node whose disk was corrupted on purpose is allowed to stop responding. But the other nodes must still serve
+    # every key. So the corruption is no excuse if some key could not be read from any node.
     is_more_than_corruption = bool(log.unread_keys and unresponsive & corrupted)
     if unresponsive and unresponsive <= exited_nodes | corrupted and not is_more_than_corruption:
         return [
@@ -52,8 +52,8 @@ def findings_for_missing_final_reads(log: RunLog, exited_nodes: set[str]) -> lis
         return [_finding_with_logged_error(log, *culprit, is_proved=is_proved)]
     if is_proved:
         return [Finding(Outcome.VIOLATION, Check.LIVENESS, "reads", evidence=_describe_missing_reads(log))]
-    # Report no violation, because something other than the store may have caused the missing responses. The run will
-    # end as inconclusive, because it can pass only if the reads at its end succeed.
+    # The reads at the end of the run have failed, but the store is not provably to blame. So report no violation. The
+    # run still cannot pass without those reads, and will end as inconclusive.
     return []
 
 
@@ -80,8 +80,8 @@ def _has_adapter_worked_before(log: RunLog) -> bool:
         final_read = WORKLOADS[workload].final
         if (workload, final_read) in succeeded:
             return True
-        # Some workloads never read until the end of the run. For those, assume that the adapter works if any other
-        # operation of the workload has succeeded.
+        # Some workloads read only at the end of the run, so no earlier read can show that the adapter works. For those
+        # workloads, accept any successful operation as evidence instead.
         if final_read not in WORKLOADS[workload].kinds and any(name == workload for name, _ in succeeded):
             return True
     return False

@@ -59,8 +59,8 @@ def _can_excuse_exit(fault: Fault, steps: list[FaultProgress], node: str) -> boo
         return fault.family in EXCUSING_FAULT_TYPES and any(_step_targets_node(step, node) for step in steps)
     if not steps or fault.kind not in COMPOUND_FAULTS:
         return False
-    # A compound fault is a sequence of faults that choose their targets as they run. Any node may have been hit, so
-    # ignore `node`. Check only whether the sequence contains a fault that allows a node to exit.
+    # A compound fault is a sequence of faults that choose their targets as they run, so it may have hit any node. The
+    # node's exit is therefore excused if any fault in the sequence is of a type in EXCUSING_FAULT_TYPES.
     return not EXCUSING_FAULT_TYPES.isdisjoint(COMPOUND_FAULTS[fault.kind].fault_types)
 
 
@@ -118,10 +118,10 @@ def describe_lost_data(log: RunLog, node: str, at_ns: int) -> list[str]:
 
 
 def _data_lost_by_node(step: FaultProgress, node: str) -> dict[str, Any]:
-    """Returns the details of the unsynced data that a node has lost in a power cut."""
+    """Returns which files of a node lost unsynced data in a power cut: their `paths`, and the number of `files`."""
     lost: dict[str, Any] = step.evidence.get("lost") or {}
-    # A `crash` fault hits a single node, so `lost` is already that node's record. Only its evidence has the key
-    # "point". A `power` fault can hit several nodes, so there `lost` maps each node to its record.
+    # A `crash` fault (recognized by the key "point") hits one node, so `lost` describes that node. A `power` fault can
+    # hit several nodes, so its `lost` has one entry for each node.
     return lost if "point" in step.evidence else lost.get(node, {})
 
 

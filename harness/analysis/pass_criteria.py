@@ -1,10 +1,10 @@
 """Decides whether a run has tested enough to pass. A run that misses one of these pass criteria is inconclusive.
 
-A normal run starts with a period of load without faults, called the baseline. It must meet these criteria:
+A normal run starts with a period of load without faults, called the baseline. Such a run must meet these criteria:
 
 - Every fault took effect, and the cluster recovered from it.
 - Each fault for which the user named a target, as in `--faults kill:cache`, took effect at least once.
-- Every kind of operation succeeded often enough. The minimum depends on the baseline, to allow for slow machines.
+- Every kind of operation succeeded often enough. If the baseline was slow, fewer successes are required.
 - Killed leaders were replaced.
 - If leaders were paused or partitioned, another node took over at least once.
 - Reads succeeded during partitions.
@@ -88,7 +88,7 @@ OperationKind = tuple[str, str]
 
 
 class PassCriterion(msgspec.Struct, frozen=True):
-    """One thing that a run must have tested, and how far the run got."""
+    """A condition that a run must meet to pass, such as enough successful reads, and whether the run has met it."""
 
     name: str  # Programs that read run.json identify a criterion by this text, so it must not be reworded.
     required: str = msgspec.field(name="asked")
@@ -133,8 +133,8 @@ def _criteria_without_baseline(log: RunLog) -> list[PassCriterion]:
 def find_criteria_needing_longer_run(log: RunLog) -> dict[PassCriterion, str]:
     """Returns the requirements for a pass that the run has not met yet, but could meet by running longer.
 
-    The result maps each requirement to the fault that the longer run should inject. For example, if too few reads have
-    succeeded during partitions, it needs another partition. The result is empty if the run can no longer pass anyway.
+    Each requirement is mapped to the type of fault to inject next. For example, "enough reads during partitions" is
+    mapped to a partition. The result is empty if the run can no longer pass anyway.
     """
     if not log.fault_types or not _can_still_pass(log):
         return {}
@@ -217,8 +217,8 @@ def _started_type_criteria(log: RunLog) -> dict[str, PassCriterion]:
 def _explain_skipped_fault(log: RunLog, fault: Fault) -> str | None:
     """Returns why a user-defined fault or a file corruption was started but then given up. Otherwise returns None.
 
-    The cause lies in the store. For example, every node may have refused the fault. So the user should be shown this
-    reason, rather than advised to run for longer.
+    Whether these faults work depends on the store, so a longer run would not help. The user is therefore shown this
+    reason instead of the usual advice to run for longer.
     """
     steps = log.steps_by_phase(fault.id)
     depends_on_store = fault.family not in FAULT_TYPES or fault.family == BIT_ROT.name
@@ -248,9 +248,9 @@ def _aimed_fault_criteria(log: RunLog) -> dict[str, PassCriterion]:
 
 
 def _interrupted_type_criteria(log: RunLog) -> dict[str, PassCriterion]:
-    """Requires one effective fault of each user-defined type that other faults have interrupted.
+    """Checks that each type of user-defined fault that was interrupted has also taken effect at least once.
 
-    For example, if a kill has interrupted a backup, at least one other backup must have worked.
+    For example, a user may define a fault that takes a backup. If a kill interrupts one backup, another must succeed.
     """
     return {
         name: _minimum_count_criterion(f"{name} faults that took effect", 1, count, "use fewer --faults")
@@ -340,22 +340,23 @@ def _criteria_for_load_under_faults(log: RunLog) -> Iterator[tuple[PassCriterion
     planned_duration_ns = max(0, planned_end_ns - start_ns)
     in_baseline = _count_successes(log, BEFORE_RUN_NS, log.baseline_end_ns)
     under_planned_faults = _count_successes(log, start_ns, planned_end_ns)
-    # If the store has several kinds of nodes (roles), also count operations that succeed after the last fault. Such a
-    # store may rightly serve nothing during a fault, for example while its only database is down. A short run with one
-    # such fault could otherwise never pass.
+    # Normally, only successes before the faults end count toward the minimum. If the store has several kinds of nodes
+    # (roles), later successes count too. That store may serve nothing while its only database is down, so a short run
+    # could otherwise never pass.
     last_counted_ns = NEVER_NS if log.plan.roles else log.faults_end_ns
     under_all_faults = _count_successes(log, start_ns, last_counted_ns)
     for kind in log.operation_kinds:
         share = round(MIN_RATE_SHARE_UNDER_FAULTS * in_baseline[kind] * planned_duration_ns / log.baseline_end_ns)
-        # When two builds are compared (`plan.side` is set), clients run at full speed until the first fault. A minimum
-        # based on that peak rate would be too high, so such runs need only MIN_SUCCESSES_PER_KIND successes.
+        # The required number of successes normally grows with the rate before the faults. When two builds are compared
+        # (`plan.side` is set), clients start at full speed, so that number would be too high. Use the fixed minimum.
         is_frequent = share > MIN_SUCCESSES_PER_KIND and not log.plan.side
         if is_frequent:
             # Count only the successes during the planned faults, even if the run was extended. A store that rejected
             # its clients during those faults must not pass by serving them later.
             minimum, count = share, under_planned_faults[kind]
         else:
-            # This operation needs only a few successes. They may also come from extra time that was added to the run.
+            # Require only the fixed minimum of successes. If the run was extended, successes in the extension count
+            # too.
             minimum, count = MIN_SUCCESSES_PER_KIND, under_all_faults[kind]
         if count >= minimum:
             advice = ""
@@ -372,9 +373,9 @@ def _criteria_for_load_under_faults(log: RunLog) -> Iterator[tuple[PassCriterion
 def _find_start_of_faults(log: RunLog) -> int:
     """Returns the time from which successful operations count as having happened under faults.
 
-    That is normally the planned start of the faults. But for a store with several kinds of nodes (roles), the schedule
-    can begin with an idle period, so the start of the first fault is used. Otherwise, a store that never recovers from
-    its first fault could pass on the successes from that idle period.
+    That is normally the planned start of the faults. If the adapter declares several kinds of nodes (roles), it is the
+    time at which the first fault really began, which may be later. Counting earlier successes would let a store pass
+    even if it never served again after that fault.
     """
     if not log.plan.roles:
         return log.baseline_end_ns
@@ -427,7 +428,7 @@ def _partition_read_criteria(log: RunLog) -> list[PassCriterion]:
         return []
     functions = {f for _, f in log.operation_kinds}
     if "read" in functions:
-        # Only reads can reveal stale data, so count just those. If no workload has a `read` operation, count all.
+        # Only reads can reveal stale data. Other operations count toward the minimum only if no workload has reads.
         functions = {"read"}
     read_times = sorted(end_ns for end_ns, _, f, type_ in log.completions if f in functions and type_ == "ok")
     baseline_count = bisect_right(read_times, log.baseline_end_ns)
@@ -444,14 +445,14 @@ def _partition_read_criteria(log: RunLog) -> list[PassCriterion]:
 
 
 def _partition_periods(log: RunLog) -> list[tuple[int, int]]:
-    """Returns the start and end time of each partition during which reads are expected to succeed.
+    """Returns the start and end time of the run's partitions, except those that may rightly block all reads.
 
     A partition must have been both installed and healed to be included.
     """
     periods = []
     for fault in log.schedule:
-        # Do not expect reads to succeed if the partition may cut off an essential node, such as the only database. That
-        # can happen if the user chose the partition's target, or if the store has several kinds of nodes (roles).
+        # Skip a partition that may cut off a node which every read needs, such as the only database. A store with
+        # several kinds of nodes (roles) may have such a node, and a target chosen by the user may be one.
         if fault.family != PARTITION.name or ":" in fault.parameters.get(VARIANT_PARAMETER, "") or log.plan.roles:
             continue
         steps = log.steps_by_phase(fault.id)
@@ -513,9 +514,8 @@ def _election_criteria(log: RunLog) -> list[PassCriterion]:
     kills need one election, and four kills need two.
     """
     started_ids = {fault.id for fault in started_faults(log)}
-    # An election is required if any kill of the leader was scheduled, even if the run ended before that kill.
-    # Otherwise, a very slow run could pass without ever replacing a leader. The exception is a kill that waited for an
-    # event that never happened.
+    # Include scheduled kills that the run did not reach. Otherwise, a very slow run could pass without ever replacing a
+    # leader. Leave out a kill only if it was waiting for an event that never happened.
     kills = [
         fault
         for fault in log.schedule

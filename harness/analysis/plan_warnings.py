@@ -16,8 +16,8 @@ from splitbrain.harness.faults.kill import KILL
 from splitbrain.harness.faults.schedule import generate_schedule
 from splitbrain.harness.util.text import join_with_and
 
-# This number is used to estimate how many operations a run needs in order to pass. Compare-and-set succeeds least
-# often: clients send about this many operations of all kinds for each successful compare-and-set.
+# Roughly one in this many operations is a successful compare-and-set, which is the rarest kind of success. This ratio
+# is used to estimate how many operations a run needs.
 OPERATIONS_PER_RAREST_SUCCESS = 10
 
 
@@ -43,7 +43,7 @@ def plan_warnings(plan: Plan, faults: Iterable[Fault]) -> Iterator[str]:
             f" use --time {min_seconds} or longer"
         )
 
-    # Each kind of operation needs enough successes both before and during the faults, hence the factor 2.
+    # A run passes only if each kind of operation succeeds often enough in two periods: before and during the faults.
     needed_operations = 2 * MIN_SUCCESSES_PER_KIND * OPERATIONS_PER_RAREST_SUCCESS * len(plan.workloads)
     # A run can be extended to twice its planned duration, so warn only if even that would be too short.
     if plan.rate and plan.rate * 2 * plan.seconds < needed_operations:

@@ -26,14 +26,14 @@ from splitbrain.harness.faults.force_snapshot import SHORT_LOG_LIMITS, SNAPSHOT
 
 MIN_RUN_SECONDS = 120.0  # A shorter run says nothing about growth.
 MIN_SAMPLES_PER_THIRD_OF_RUN = 10
-# To find a leak within one process, the middle and the last third of its lifetime are compared. Both thirds need this
-# many memory measurements. More cannot be required, because with frequent kills a process rarely lives longer than half
-# a minute.
+# To find a leak, the middle and the last third of a process's lifetime are compared. Each needs this many memory
+# measurements. The number is low, because with frequent kills a process rarely lives longer than half a minute.
 MIN_SAMPLES_PER_THIRD_OF_PROCESS = 8
 # A node's median memory usage may grow by this fraction without counting as a leak, because the clients keep adding
 # data.
 MAX_MEMORY_GROWTH = 0.10
-# Disk usage may grow by this fraction in the last third of a run. A leak at a steady rate would add 50 % there.
+# Disk usage may grow by this fraction in the last third of a run. A steady leak would exceed the limit: growing from
+# two thirds of the final size to the full size is an increase of 50 %.
 MAX_DISK_GROWTH = 0.25
 SLACK_BYTES = 2 * SHORT_LOG_LIMITS["segment_bytes"]  # Logs are compacted in whole segments, so their size fluctuates.
 MEGABYTE = 1_000_000
@@ -110,7 +110,7 @@ def check_resource_growth(lines: Iterable[Mapping[str, Any]], plan: Plan) -> Res
 
 
 def _group_samples_by_process(lines: Iterable[Mapping[str, Any]], plan: Plan) -> dict[str, list[list[Sample]]]:
-    """Returns for each node one list of samples per process, from one start of the node to the next."""
+    """Groups the usage samples by node. Each node gets a list of lists, and each restart begins a new inner list."""
     processes: dict[str, list[list[Sample]]] = {node: [[]] for node in plan.node_ids}
     for line in lines:
         if line["kind"] == "started":

@@ -66,9 +66,8 @@ class RunLog(msgspec.Struct):
     # The clients run without any faults until this time. With `--faults chaos` there is no such period, and this is 0.
     baseline_end_ns: int
     faults_end_ns: int
-    # If a run has tested too little, it is extended with extra faults, and this field keeps the original
-    # `faults_end_ns`. Otherwise it is 0. A run is never extended once this field is set, so shrinking sets it in
-    # advance.
+    # If the run was extended with extra faults, this is the originally planned `faults_end_ns`. Otherwise it is
+    # normally 0. `splitbrain shrink` sets this field in advance, which prevents its runs from being extended.
     planned_faults_end_ns: int = 0
     fault_types: tuple[str, ...] = ()  # A pass requires a fault of each of these types.
     # The fault types that `--faults chaos` has left out, because they do not work on this machine.
@@ -81,7 +80,7 @@ class RunLog(msgspec.Struct):
     failed: list[FailedOperation] = []
     final_read_count: int = 0
     unread_keys: list[str] = []  # No node has served the final read of these keys.
-    # An entry (workload, node) means that the node served no final read of that workload.
+    # Each pair (workload, node) says that the node served none of that workload's reads at the end of the run.
     unresponsive_nodes: list[tuple[str, str]] = []
     # Set if every failed read at the end of the run failed because of a bug in the adapter, rather than in the store.
     # It holds the adapter's exception.
@@ -100,7 +99,7 @@ class RunLog(msgspec.Struct):
     resignations: list[tuple[int, str]] = []  # Each leader that stepped down is stored as (time, node).
     # `failover_seconds` is the longest time that the cluster took to replace an absent leader.
     failover_seconds: float = 0.0
-    refused_starts: list[str] = []  # These nodes have rightly refused to start on a corrupted disk.
+    refused_starts: list[str] = []  # These nodes refused to start because their disk was corrupted, which is allowed.
     crashes: dict[str, NodeExit] = {}  # `crashes` holds the first exit of each node that crashed while it was serving.
     crash_times: dict[str, list[int]] = {}  # For each node, the times at which it crashed while it was serving.
     # Exits that count as a failed start rather than a crash, such as an exit before the node accepted connections.
@@ -196,13 +195,13 @@ class RunLog(msgspec.Struct):
 def create_run_log(plan: Plan, faults: tuple[Fault, ...], periods: tuple[int, int, int] = (0, 0, 0)) -> RunLog:
     """Creates the empty log of a new run.
 
-    A replay passes `periods` to copy three times from the original run:
+    A replay passes the original run's timing in `periods`, which holds three timestamps:
 
     1. When the faults begin.
     2. When the faults end.
     3. The originally planned end of the faults, if the run was extended with extra faults.
 
-    Pass 0 for any of these times to use its default.
+    Pass 0 for any of these timestamps to use its default.
     """
     baseline_end_ns, faults_end_ns, planned_faults_end_ns = periods
     if CHAOS in plan.faults:

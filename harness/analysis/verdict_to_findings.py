@@ -94,7 +94,7 @@ def _anomaly_findings(log: RunLog, workload: str, verdict: Verdict) -> Iterator[
     main_rule, main_evidence = _violated_rule(verdict), verdict.explanation or verdict.reason
     verdict_by_rule: dict[str, Verdict] = {}
     if consistency not in SESSION_CONSISTENCY_LEVELS:
-        # Keep the first verdict for each rule. The loop runs backwards, so the first verdict is stored last.
+        # Keep the first verdict for each rule. The loop runs backwards, so earlier verdicts overwrite later ones.
         for other in reversed(_verdicts_of_other_keys(log, workload, consistency, verdict)):
             verdict_by_rule[other.rule] = other
     verdict_by_rule[main_rule] = verdict
@@ -161,23 +161,22 @@ def _verdicts_of_other_keys(log: RunLog, workload: str, consistency: str, verdic
 def _split_stale_reads_by_role(finding: Finding, stale_reads: list[ServedOperation], log: RunLog) -> Iterator[Finding]:
     """Splits a finding about stale reads by the role of the node that served each read, such as leader or follower.
 
-    Stale reads from different roles usually come from different bugs, so each role gets its own finding.
-    `pick_one_role_per_stale_read_bug` drops a role if its stale reads probably have the same cause as another role's.
+    Stale reads from different roles usually come from different bugs, so they are reported separately. A role is left
+    out if another role's bug probably explains its stale reads too.
     """
     roles = NodeRoles(log)
     read_roles = [roles.role_during(read.node, read.invocation["t"], read.end_ns) for read in stale_reads]
     for index, role in enumerate(pick_one_role_per_stale_read_bug(read_roles or [UNKNOWN_ROLE])):
-        # For the first role, reuse the checker's explanation of the stale read, if there is one. For every other role,
-        # describe one of its stale reads as an example.
+        # The first finding reuses the checker's explanation, if there is one. Each other finding describes one stale
+        # read as an example.
         if index == 0 and finding.evidence:
             yield msgspec.structs.replace(finding, part=role)
             continue
         example = stale_reads[read_roles.index(role)]
         described_role = role
         if (responder := log.responders.get(example.invocation.get("op", ""))) is not None:
-            # Another node than the one in the history served this read, and we do not know whether it was a leader or a
-            # follower. So the message names that node without a role. `part` still gets `role`, because changing it
-            # would break users' lists of known failures.
+            # The history names the wrong node for this read. Name the real node in the message, without calling it a
+            # leader or a follower. Keep the failure's label (`part`), because users' lists of known failures use it.
             example, described_role = example._replace(node=responder), UNKNOWN_ROLE
         evidence = _describe_stale_read(example, described_role, read_roles.count(role), is_additional=index > 0)
         yield msgspec.structs.replace(finding, part=role, node=example.node, evidence=evidence)

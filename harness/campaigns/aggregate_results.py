@@ -57,9 +57,8 @@ class FailureBucket(msgspec.Struct):
     cell: int
     example: FailureExample
     runs: int = 0
-    # The failing runs are simulated again with other random timing, where the same bug may cause other kinds of
-    # failure. This counts how often each kind appeared. If two failures lead to a similar mix, they probably come from
-    # one bug.
+    # In a simulation, each failing run is repeated with different timing, and this counts the kinds of failure that
+    # appear. Two buckets with similar counts probably come from the same bug.
     variant_signatures: Counter[str] = msgspec.field(default_factory=Counter)
 
 

@@ -26,7 +26,8 @@ MIN_INFORMATION_GAIN_BITS = 1e-4
 class CommitPosterior:
     """Tracks the probability that each commit is the first bad one.
 
-    Commits are identified by their index. The user believes that commit 0 is good, and the last one is known to be bad.
+    Commits are identified by their index. Commit 0 is the one that the user has marked as good. The last commit is
+    known to be bad.
     """
 
     def __init__(self, commit_count: int) -> None:
@@ -86,8 +87,8 @@ class CommitPosterior:
         probabilities = self.first_bad_probabilities()
         is_untestable = np.isin(np.arange(len(probabilities)), list(self.untestable))
         indexes, total = [], 0.0
-        # If a commit cannot be tested, it ties with the next testable commit as the suspect, because no run can tell
-        # them apart. List the testable commit first, because the failure can actually be observed there.
+        # An untestable commit is exactly as suspicious as the next testable one, because no run can tell them apart.
+        # List the testable commit first, because the failure can actually be observed on it.
         for index in np.lexsort((is_untestable, -np.round(probabilities, 6))):
             indexes.append(int(index))
             total += probabilities[index]

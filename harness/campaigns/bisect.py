@@ -55,7 +55,7 @@ class BisectResult(msgspec.Struct, frozen=True):
 
 
 def make_commit_replayer(source: ReplaySource, cluster: str, out: Path, progress: ProgressReporter) -> CommitReplayer:
-    """Returns a function that replays `source` on any commit. The replays write no reports, which nobody would read."""
+    """Returns a function that replays a failing run (`source`) on any commit. The replays skip writing reports."""
 
     def replay_on_commit(commit: str, first_salt: int, times: int) -> ReplayStatistics:
         build = f"git:{commit}"
@@ -79,8 +79,7 @@ def bisect_commits(
 
     A bad commit may pass some runs, so the answer can be wrong. `error_probability` is the accepted risk of that.
 
-    `splitbrain shrink` may already have repeated the failing run. In that case, pass the number of failed runs and the
-    total number of runs as `earlier_recurrence`.
+    If the failing run has been replayed before, `earlier_recurrence` holds (failed replays, all replays).
 
     Raises:
         UsageError: The failure does not occur at the last commit, or it already occurs at `good`.
@@ -139,9 +138,10 @@ class _BisectSearch:
     def _test_commit(self, index: int) -> None:
         """Replays the failing run on one commit, and records how often it failed and passed.
 
-        If no replay either passes or shows the failure, the commit is marked as untestable. That takes at least two
-        replays, because a single one may be spoiled by a busy machine. A `ClusterError` or `UsageError` marks the
-        commit as untestable at once.
+        The commit is marked as untestable in two cases:
+
+        - Replaying raises `ClusterError` or `UsageError`.
+        - No replay passes or shows the failure. At least two are tried, because a busy machine may spoil one.
         """
         commit, title = self._commits[index]
         skip_reason = ""
@@ -170,7 +170,7 @@ class _BisectSearch:
         self._progress.print_message(f"{commit[:12]} {title}: skipped: {skip_reason}")
 
     def build_bisect_result(self, error_probability: float, *, interrupted: bool) -> BisectResult:
-        """Summarizes the search so far. Raises `UsageError` if the good commit is the likeliest first bad one."""
+        """Summarizes the search so far. Raises `UsageError` if the supposedly good commit turns out to be bad too."""
         if self._posterior.failures[0] and self._posterior.first_bad_probabilities().argmax() == 0:
             raise UsageError(f"{self._commits[0][0]} fails in the same way: choose an earlier revision as the good one")
         probabilities = self._posterior.first_bad_probabilities().tolist()

@@ -50,8 +50,8 @@ _encode_json = msgspec.json.encode
 class OperationRejectedError(Exception):
     """The operation had no effect because the stored data did not allow it, for example because a lock is held.
 
-    The history records the exception's message as the operation's error. If the message is empty, it records the error
-    from the store's last response instead.
+    The history records this exception's message as the operation's error. Without a message, the error from the store's
+    last response is recorded.
     """
 
 
@@ -346,7 +346,7 @@ def _to_operation_attempts(attempts: Sequence[Got]) -> tuple[OperationAttempt, .
 
 
 def _has_regular_result(attempts: Sequence[Got], *, is_get: bool) -> bool:
-    """Returns whether a request's outcome is known, so that the operation can go on to its next request.
+    """Returns whether the outcome of an HTTP request is known. Only then can an operation send its next request.
 
     The outcome is known after a success. It is also known after a rejection such as "key not found", unless an earlier
     try of the same request may have taken effect.
@@ -413,9 +413,8 @@ class StoreSession(Asker):
             if _has_regular_result(new_attempts, is_get=is_get):
                 response = attempts.pop()
             elif not is_resend:
-                # The request failed, so end the operation. The exception is `append-twice`, which resends a successful
-                # request on purpose. If only the resend fails, the append has still happened, so that operation
-                # succeeds.
+                # The request failed, so end the operation. A failed resend does not end it: `append-twice` resends a
+                # successful request on purpose, so the append has already happened.
                 return _to_operation_attempts(attempts)
 
     def _send_request(

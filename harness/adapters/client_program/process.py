@@ -1,7 +1,7 @@
 """Runs an external client program, and exchanges lines of text with it without ever blocking past a deadline.
 
-Each client belongs to one node, and must stay on that node's side of a partition. The program inherits the network
-namespace or seccomp filter that enforces this, because the process that runs the node's clients starts it.
+Each client belongs to one node, and must stay on that node's side of a partition. A network namespace or seccomp filter
+enforces this for the node's client process. The program is a child of that process, and so inherits the restriction.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class ProgramExitedError(Exception):
 
 
 class ProgramProcess:
-    """A running program. The kernel kills it when the thread that has started it ends."""
+    """A running external client program. If the thread that launched the program exits, the kernel kills it."""
 
     def __init__(self, command: Sequence[str], folder: Path, log_path: Path) -> None:
         """Starts the program, whose standard error is appended to `log_path`. Raises `OSError`."""

@@ -19,7 +19,7 @@ LOGGING_ADVICE = "Its standard output is only for responses, one on each line: w
 class ProtocolError(Exception):
     """The client program wrote a line that the protocol does not allow.
 
-    The message has no subject, because the caller puts "the client program" in front of it.
+    The caller prefixes the error message with "the client program", so the message should start with a verb.
     """
 
 

@@ -109,8 +109,8 @@ class ProgramSession:
         except TimeoutError:
             problem = f'has not written and flushed {{"protocol": {PROTOCOL_VERSION}}}'
             if time.monotonic() - self._started_at > START_TIMEOUT_SECONDS:
-                # Do not kill the program. A restart would reset its startup timer, and later operations would report
-                # "still starting" instead of this error.
+                # Report that the program is too slow to start, but leave it running. After a restart, it would get
+                # another START_TIMEOUT_SECONDS, and operations would only report "still starting" again.
                 raise ProgramFailedError(f"the client program {problem} in {START_TIMEOUT_SECONDS:g} s") from None
             raise Unreachable(f"the client program is still starting: it {problem} yet") from None
         self._is_ready = True

@@ -303,7 +303,7 @@ def json_to_scalars(value: Any) -> Any:
 def key_number(key: str) -> int:
     """Converts a key to the integer that Maelstrom programs expect, such as "r12" to 12.
 
-    Dropping the letters cannot make two keys collide. The letters name the workload, and a Maelstrom run has only one.
+    The prefix "r" only identifies the workload. A Maelstrom run has a single workload, so the numbers stay unique.
     """
     return int(key.lstrip(ascii_lowercase))
 

@@ -149,7 +149,7 @@ class PeerLink:
 
 
 class MaelstromRelay:
-    """Relays messages between one program and the other nodes, the clients and the services."""
+    """Connects one node's Maelstrom program to the other nodes, to the clients, and to services such as `lin-kv`."""
 
     def __init__(self, settings: Mapping[str, Any], program_stdin: asyncio.StreamWriter) -> None:
         self._settings = settings

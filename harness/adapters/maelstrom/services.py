@@ -83,10 +83,10 @@ class SequentialKv:
         version = self._rng.randint(oldest_version, self._newest_version)
         old_state = self._states[version - self._newest_version - 1]
         new_state, response = apply_kv_request(old_state, request)
-        # If the request has not changed the randomly chosen version, treat it like a read. This includes a write of the
-        # value that this version already holds.
+        # The request has just run on a random, possibly old copy of the data. If it left that copy unchanged, the
+        # request counts as a read. That includes a write of the value that the copy already holds.
         if new_state != old_state:
-            # Updates must not be based on old data, so run the request again on the newest version.
+            # The request is an update. Run it again on the newest data, because updates must not build on old data.
             new_state, response = apply_kv_request(self._states[-1], request)
             if new_state != self._states[-1]:
                 self._states.append(new_state)

@@ -21,8 +21,8 @@ from splitbrain.harness.adapters.watch_api import Change, Compacted, Progress, h
 PEER_PORT = 2380
 TRIES = 100  # An append makes at most this many attempts if other clients keep changing the list.
 LEASE_SECONDS = 2
-# Operations that use etcd's lock get this long timeout, so that a client outlasts a pause of its node. The test needs
-# the client to carry on with its update after the lock's lease has expired.
+# Operations that use etcd's lock get this long timeout, so that a client keeps waiting while its node is paused. The
+# lock expires during the pause. The client then resumes its update without the lock, which is the bug to expose.
 LOCK_SECONDS = 10.0
 DEFAULTS: Mapping[str, Any] = {
     "program": "etcd",

@@ -50,8 +50,8 @@ DEFAULTS: Mapping[str, Any] = {
     "compression": ("none", "s2"),  # JetStream compresses a stream's files. NATS 2.9 ignores this setting.
 }
 FILLER = bytes(1_000_000)  # A filler message is just below NATS's limit on the message size.
-# The `purge` action publishes this many filler messages of 1 MB, to make JetStream start a new file for the stream.
-# JetStream does that after at most 8 MB.
+# The `purge` action publishes this many filler messages of 1 MB. That is enough to fill one of JetStream's data files,
+# which hold at most 8 MB.
 FILLER_COUNT = 9
 # These settings make NATS deliver a stream's messages in order, without acknowledgements or redelivery. NATS's client
 # libraries use the same kind of consumer (an "ordered consumer") for their watches.
@@ -83,7 +83,7 @@ async def find_message(connection: Client, stream: str, **query: Any) -> RawStre
 
 
 async def request_all(connection: Client, subject: str, bodies: Sequence[object]) -> list[Any]:
-    """Sends all requests without waiting for their responses, and returns these in the order of the requests."""
+    """Sends all requests at once, and then waits for the responses. Returns them in the order of the requests."""
     inbox = connection.new_inbox()
     responses: dict[int, Msg] = {}
     is_complete = asyncio.Event()
@@ -203,8 +203,8 @@ class Nats(System):
             # Faults are normally lengthened to outlast NATS's slow leader elections. A single node holds no elections,
             # so its faults keep their usual length.
             self.time_scale = 1.0
-            # Use a longer client timeout. With a single node, all clients share one process, which slows them down on a
-            # busy machine. A short timeout would only cause needless reconnects, because there is no other node to try.
+            # Use a longer client timeout. Each node has one client process, so here all clients share a process, which
+            # can be slow. A short timeout would only cause needless reconnects, as there is no other node to try.
             self.client_timeout_seconds = 3.0
         return resolve_program(self.settings)
 
@@ -276,7 +276,7 @@ class Nats(System):
                     await chunk.respond(b"")
 
     async def purge(self, node: Node) -> None:
-        """Fills a file of the stream with filler messages and purges them, so that NATS compacts the file."""
+        """Makes NATS compact a data file, by publishing large filler messages and then purging them."""
         async with await self.dial(node) as connection:
             stream = connection.jetstream()
             await asyncio.gather(*(stream.publish(self.filler_subject, FILLER) for _ in range(FILLER_COUNT)))
@@ -379,11 +379,10 @@ class NatsStream(Nats):
         await client.jetstream().publish(f"splitbrain.{key}", element.encode())
 
     async def elements(self, client: Client, key: str) -> list[str]:
-        """Returns the elements of a list, fetching each with a request of its own.
+        """Returns the elements of a list. NATS needs a separate request for each element.
 
-        Waiting for one response after another would overload the clients. So this method repeats all requests of the
-        previous read in one batch, and then fetches newer elements one by one. Only the requests are cached, never the
-        elements.
+        Sending those requests one at a time would be too slow. So the requests that the previous read needed are sent
+        in one batch, and only newer elements are fetched one by one. The elements themselves are never cached.
         """
         subject = f"splitbrain.{key}"
         successors = await find_next_messages(client, self.stream_name, subject, self.last_starts.get(key, [1]))

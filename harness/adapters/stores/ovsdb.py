@@ -60,7 +60,7 @@ class OvsdbConnection:
                 raise NotDone(result["error"], final=True)
 
     def says(self, what: str) -> bool:
-        """Returns a boolean status field of the server. `what` is "leader", or "connected" (to a majority)."""
+        """Returns whether the server says that it is the "leader", or that it is "connected" to a majority (`what`)."""
         rows = self.select("_Server", table="Database", where=[["name", "==", "Test"]], columns=[what])
         return any(row[what] for row in rows)
 

@@ -25,12 +25,11 @@ from splitbrain.harness.adapters.stores.etcd import Etcd
 
 REST_PORT = 8008
 SUPERUSER = "postgres"
-# Clients log in as this ordinary user, so that they cannot take the connections that are reserved for superusers.
+# Clients log in as this ordinary user, so that they cannot take the connections that are reserved for superusers. A
+# standby that has diverged from the primary needs one of those connections to run pg_rewind and rejoin.
 #
-# Clients can use up all unreserved connections, because commits block while no synchronous standby responds. A blocked
-# commit keeps its connection even after the client has given up.
-#
-# To recover from that state, a diverged standby must run pg_rewind, which needs a free connection.
+# Clients can easily use up all other connections. While no synchronous standby responds, each commit blocks and keeps
+# its connection, even after the client has given up.
 CLIENT_USER = "client"
 # Reserve many connections for superusers. Even a client that is about to be rejected briefly occupies a connection
 # slot, so clients could exhaust a small reserve.
@@ -77,8 +76,8 @@ class Patroni(System):
     def __init_subclass__(cls, **kwargs: Any) -> None:
         """Lets a subclass's clients connect as the superuser, unless the subclass sets `database_user`.
 
-        A subclass that was written for release 0.2.0 may need the superuser's rights. It may also replace `begin`, in
-        which case nothing creates the clients' user.
+        This keeps subclasses from release 0.2.0 working. They may need the superuser's rights. They may also override
+        `begin`, the method that creates the ordinary user.
         """
         super().__init_subclass__(**kwargs)
         if not any("database_user" in vars(base) for base in cls.__mro__ if base is not Patroni):

@@ -3,7 +3,8 @@
 # ///
 """The adapter for Redis with a sentinel on each node: registers with compare-and-set, and lists.
 
-Each client gets the primary's address from the sentinel on its home node, and reads and writes at the primary.
+Each client is assigned to one node, and asks that node's sentinel for the primary's address. It then reads and writes
+at the primary.
 """
 
 from __future__ import annotations

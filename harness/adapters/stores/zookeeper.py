@@ -50,8 +50,8 @@ DEFAULTS: Mapping[str, Any] = {
     # `snap_count`.
     "snap_count": 100_000,
     "prealloc_kb": 65_536,  # A transaction log grows in steps of this size.
-    # A follower gets a snapshot if its missing log entries exceed this fraction of the snapshot's size.
-    # With -1, the leader always sends a snapshot.
+    # The leader sends a snapshot to a follower if the missing log entries are larger, in bytes, than this fraction of
+    # the snapshot. With -1, the leader always sends a snapshot.
     "snapshot_size_factor": 0.33,
     "snapshot_compression": ("none", "gz"),
     # If `purge_hours` is above 0, ZooKeeper keeps only its three newest snapshots, and deletes older snapshots and

@@ -1,11 +1,11 @@
 """Summarizes which textbook properties of consensus a run has shown, such as agreement and validity.
 
-The summary is saved as `checks/promises.json` for people to read. Other checks are stricter, so only one of these
-properties can fail a run: a node in a minority partition must not accept updates.
+The summary is saved as `checks/promises.json` for people to read. It mostly repeats what stricter checks have found,
+and so does not decide the run's outcome.
 
-The built-in store breaks that rule if a node both receives and acknowledges an update while in a minority. This is a
-violation even if the history is linearizable. Other stores only get a note, because they may accept such updates by
-design, for example with a fixed primary.
+One property is an exception: a node must not receive and acknowledge an update while it is cut off from the majority.
+For the built-in store, doing so is a violation even if the history is linearizable. Other stores only get a note,
+because they may accept such updates by design, for example with a fixed primary.
 """
 
 from __future__ import annotations
@@ -255,8 +255,8 @@ def _evaluate_termination(log: RunLog, operations: Sequence[PairedOperation]) ->
     if log.final_read_count:
         silent_nodes = {node for _, node in log.unresponsive_nodes}
     else:
-        # There were no final reads, because they are skipped if the cluster never recovers. So use the ordinary
-        # operations: a node is silent if it got requests after the last fault had healed, and responded to none.
+        # The final reads were skipped, because the cluster never recovered. So use the ordinary operations to find the
+        # unresponsive nodes: those that got requests after the last fault had healed, and responded to none.
         contacted_nodes = {operation.node for operation in operations_after_heal if operation.node}
         silent_nodes = contacted_nodes - first_response_ns.keys()
     violation = None
@@ -277,7 +277,7 @@ def _evaluate_termination(log: RunLog, operations: Sequence[PairedOperation]) ->
 def _evaluate_minority_writes(
     log: RunLog, operations: Sequence[PairedOperation], *, requires_majority: bool
 ) -> ConsensusProperty:
-    """Checks that no node acknowledges an update that started and ended while the node was in a minority."""
+    """Checks that no node acknowledges an update that ran entirely while the node was cut off from the majority."""
     description = "a node without a majority refuses updates rather than diverge"
     updates = [update for update in operations if update.is_update and not WORKLOADS[update.workload].eventual]
     rejected_count = 0
@@ -331,10 +331,10 @@ def _find_minority_periods(log: RunLog) -> Iterator[tuple[int, int, frozenset[st
 
 
 def _earliest_heal_start_ns(fault: Fault, healed_ns: int) -> int:
-    """Returns the time until which a fault was certainly in full effect, because its healing had not begun.
+    """Returns the earliest time at which the harness may have begun to heal a fault.
 
-    Healing finished at `healed_ns`, and is assumed to have taken at most one second. To be safe, the result is also
-    never later than the fault's planned end.
+    That is one second before healing finished (`healed_ns`), because healing is assumed to take at most that long. If
+    the fault's planned end is earlier, the planned end is returned.
     """
     if isinstance(fault.until, int):
         return min(healed_ns - SECOND, fault.until)
@@ -458,8 +458,8 @@ def _evaluate_bounded_recovery(log: RunLog) -> ConsensusProperty:
     if not recovery_seconds:
         return ConsensusProperty(name, description, holds=None, evidence="no node was down")
     evidence = f"after {format_count(len(recovery_seconds), 'outage')}"
-    # In a simulated run, a node counts as recovered at the instant that its fault heals. All times are then 0, and not
-    # worth printing.
+    # Leave out the recovery time if it is always 0. That is so in a simulated run, where a node counts as recovered as
+    # soon as its fault heals.
     if max(recovery_seconds):
         evidence += f", within {max(recovery_seconds):.1f} s"
     return ConsensusProperty(name, description, holds=True, evidence=evidence)

@@ -20,18 +20,18 @@ commit-on-quorum        A leader commits only entries of its own term (5.4.2) th
                         configuration needs a majority of the old voters and of the new voters (thesis 4.3).
 joint-consensus         A leader changes the voters through a joint configuration, one change at a time (thesis 4.3).
 snapshot-durable        A node compacts only entries that a snapshot on its disk covers (section 7).
-promise-kept            A durable term, vote and log are still there after a restart (figure 2, persistent state).
+promise-kept            A synced term, vote and Raft log survive a restart (figure 2, persistent state).
 monotonic               Term and commit index never fall while a process runs.
 form                    Logs have no gaps, terms never fall along a log, and no node commits beyond its log.
 
-A node logs each event before it sends a message or writes to disk because of that event. So even after a kill, its log
-has every event that a peer could know about.
+A node records each event before it sends a message or writes to disk because of that event. So even after a kill, its
+event log has every event that a peer could know about.
 
 All timestamps come from one machine's clock, so a cause always has an earlier timestamp than its effect. Only the
 quorum checks depend on the order of events from different nodes.
 
-If an older build does not log some kind of event, the checks that need it are skipped. Leadership transfers and leases
-have no rules here: their bugs show up in the votes and in the clients' history, respectively.
+If an older build does not log some kind of event, the checks that need it are skipped. Leadership transfers need no
+rule, because their bugs show up in the votes. Leases need none, because their bugs show up in the clients' history.
 
 If a node's event log may have gaps, the verdict is at best "unknown". A violation is then reported only if missing
 events cannot explain it, such as two leaders in one term.
@@ -134,10 +134,10 @@ def check_raft_events(sources: Mapping[str, EventSource]) -> RaftCheck:
 
 
 def _select_certain_findings(cluster: ReplayedCluster) -> list[Finding]:
-    """Returns the violations that were found, except those that missing events could have caused.
+    """Returns the violations that are certain even if some nodes' event logs are incomplete.
 
-    If a node's event log has gaps, only violations that two logged events prove by themselves are kept, such as two
-    leaders in one term.
+    A missing event can make a correct node look wrong. So if any log has gaps, a violation is kept only if two events
+    directly contradict each other, such as two leaders in one term.
     """
     findings = list(cluster.findings_by_rule.values())
     if not cluster.commits.nodes_with_gaps:
