@@ -125,7 +125,8 @@ def _write_final_results(report: CampaignReport, fatal_error: str | None, progre
         if report.outcome != Outcome.VIOLATION:
             raise ResultsWriteError(fatal_error)
         return replace(report, ended=False)
-    # The campaign is marked as ended last, so that the same command can resume it after a crash at any earlier point.
+    # Marking the campaign as ended is the very last step. If the process crashes before this step, the user can still
+    # resume the campaign by running its command again.
     if report.ended:
         write_campaign_metadata(report.folder, replace(report.metadata, ended=True))
     return report

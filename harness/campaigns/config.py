@@ -23,9 +23,12 @@ NonNegativeInt = Annotated[int, msgspec.Meta(ge=0)]
 
 
 class Matrix(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """One `[[matrix]]` table. Every combination of its lists is one configuration, which runs with every seed.
+    """One `[[matrix]]` table of a campaign's file. Each combination of values from its lists runs with every seed.
 
-    One entry of `workloads`, `faults` or `settings` describes one run: "register,append" is a run with both workloads.
+    For example, two builds and three entries in `faults` give six combinations.
+
+    An entry of `workloads`, `faults` or `settings` may contain commas. For example, the single entry "register,append"
+    runs both workloads together.
     """
 
     # The seeds to run: a range ("1..20") or a list ([1, 5]).
@@ -59,7 +62,10 @@ class Matrix(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ScenarioEntry(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """One `[[scenario]]` table, which names a scenario file from `shrink` and the number of times to run it."""
+    """One `[[scenario]]` table of a campaign's file, which reruns a saved test case a given number of times.
+
+    `file` names the test case: a minimized failing run, as written by `splitbrain shrink`.
+    """
 
     file: str
     times: Annotated[int, msgspec.Meta(ge=1)] = 1

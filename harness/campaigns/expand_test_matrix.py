@@ -67,9 +67,9 @@ class Cell(msgspec.Struct, frozen=True):
 
     @property
     def in_memory(self) -> bool:
-        """Returns whether this configuration's seeds are simulated in batches, which write no results folders.
+        """Returns whether each job simulates many seeds in one process, without writing a results folder for each seed.
 
-        A batch runs the store's code from the current process. So a build from another git revision cannot use batches.
+        Such a job runs the store's code in its own process. So it cannot test a build from another git revision.
         """
         has_many_seeds = self.fresh or self.plan.block > 1
         return self.plan.cluster == "sim" and has_many_seeds and not is_build_from_other_git_revision(self.plan.build)
@@ -131,8 +131,8 @@ def _reject_duplicate_runs(campaign_name: str, cells: Iterable[Cell]) -> None:
         if cell.regression or cell.scenario:
             continue
         earlier_seeds = seeds_by_plan.setdefault(replace(cell.plan, seed=0, explicit_fields=()), set())
-        # Generated seeds (`seeds = "fresh"`) are pseudo-random, so two identical configurations would get the same
-        # ones. The placeholder -1 stands for all generated seeds, which lets the loop below detect such a duplicate.
+        # With `seeds = "fresh"`, the seeds are derived from the settings, so two identical configurations would get the
+        # same seeds. To detect such a duplicate, each of them is treated as having the single seed -1.
         seeds = (-1,) if cell.fresh else cell.all_seeds
         for seed in seeds:
             if seed in earlier_seeds:
@@ -249,8 +249,8 @@ def _split_comma_list(text: str) -> tuple[str, ...]:
 def format_campaign_configuration_label(plan: Plan) -> str:
     """Returns a short description of a campaign configuration, such as "current on local, register, kill"."""
     parts = [f"{plan.target_name} on {plan.cluster}"]
-    # The workloads are listed only if they are already known. If the user named none for a third-party store, its
-    # adapter chooses them when the run starts.
+    # The label omits the workloads if they have not been chosen yet. That happens when the user names no workload for a
+    # third-party store: the store's adapter then chooses at the start of the run.
     if plan.system == BUILTIN or plan.workloads != Plan().workloads or "workloads" in plan.explicit_fields:
         parts.append("+".join(plan.workloads))
     parts.append("+".join(plan.faults) or "no faults")

@@ -75,7 +75,7 @@ class GroupSummary(msgspec.Struct, frozen=True):
     # exists.
     scenario: str = ""
     story: tuple[str, ...] = ()
-    # When this failure appeared, as a date and a git revision. Every campaign since then has had the failure.
+    # The date and git revision of the campaign in which this failure appeared. All later campaigns had the failure too.
     first_seen: str = ""
     last_without: str = ""  # The date and git revision of the last campaign that did not have this failure.
     # The number of consecutive earlier campaigns that also had this failure.
@@ -126,10 +126,13 @@ def read_campaign_summary(folder: Path) -> CampaignSummary:
 def classify_failure_as_new_or_known(
     known: Sequence[KnownFailure], build_signatures: Sequence[tuple[str, str]]
 ) -> GroupStatus:
-    """Returns whether a group of failures is new, is known, or has come back after it was marked as fixed.
+    """Looks up a group of related failures in the user's list of known failures, and returns the group's status.
 
-    A group holds failures that probably have one cause, but may have several symptoms (signatures). It counts as known
-    only if the user has marked every one of these symptoms as known. A single unlisted symptom makes the group new.
+    The failures in a group probably have one cause, but may show several symptoms. The status is:
+
+    - `BACK` if the list marks any of the symptoms as fixed;
+    - otherwise `NEW` if any symptom is missing from the list;
+    - otherwise `KNOWN`.
     """
     statuses = {lookup_failure_triage_status(known, signature, build) for build, signature in build_signatures}
     if TriageStatus.FIXED in statuses:

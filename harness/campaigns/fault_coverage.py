@@ -19,16 +19,20 @@ from splitbrain.harness.util.text import format_count
 
 
 def sum_fault_coverage_by_store(results: CampaignResults) -> dict[str, CoverageMap]:
-    """Maps names such as "etcd, 3 nodes" to the faults and crash points that the campaign has tried on that store.
+    """Returns, for each tested store, which faults the campaign has tried and at which system calls it crashed nodes.
 
-    Only runs with `--faults chaos` on real nodes record this information. Stores without such runs are left out.
+    The keys are names such as "etcd, 3 nodes". Only runs with `--faults chaos` on real nodes record this information.
+    Stores without such runs are left out.
     """
     runs_by_store = _group_runs_by_store(results, lambda run: run.coverage is not None)
     return {store: combine_run_coverage(runs) for store, runs in runs_by_store.items()}
 
 
 def build_role_tables_by_store(results: CampaignResults) -> dict[str, RoleTable]:
-    """Returns, for each store with roles, the faults that have hit each role in all of the campaign's runs."""
+    """Returns a table for each store that shows which faults have hit each kind of node, such as "app" or "db".
+
+    Only conclusive runs are counted. Stores that do not declare kinds of node (roles) are left out.
+    """
     return {
         store: table
         for store, runs in _group_runs_by_store(results, lambda run: bool(run.roles)).items()
@@ -49,7 +53,8 @@ def _group_runs_by_store(
 def _name_store(plan: Plan, run: RunResult) -> str:
     """Returns a name for the tested store, such as "etcd, 3 nodes".
 
-    If the store has several kinds of node, only `run` lists them all. The nodes are then counted there, not in `plan`.
+    If the store has several kinds of node, the name gives their total. That total comes from the run's result, because
+    the planned settings do not list these nodes.
     """
     node_count = sum(len(role.nodes) for role in run.roles) or plan.nodes
     name = f"{plan.target_name}, {format_count(node_count, 'node')}"

@@ -85,7 +85,7 @@ class JobDispatcher:
             with defer_interrupts():
                 return self._submit_and_collect_jobs()
         except (ResultsWriteError, OSError, ClusterError) as error:
-            # The running jobs are interrupted, because they would hit the same error.
+            # An error such as a full disk would make the running jobs fail too, so they are interrupted.
             if not self.fatal_error:
                 self._pool.interrupt_jobs()
                 self.fatal_error = str(error)
@@ -233,8 +233,8 @@ class JobDispatcher:
         failed_rows = [row for row in result.rows if row.outcome == Outcome.VIOLATION]
         for index, row in enumerate(failed_rows):
             key = result.cell, next(iter(row.signatures), "")
-            # If the user has listed the seeds, each job's first failing seed always gets a results folder. That holds
-            # even if another seed has already shown the same failure.
+            # A seed is rerun to save its logs and history. Normally, only a new kind of failure is rerun. But if the
+            # user has chosen the seeds, the first failing seed of each batch is always rerun.
             if key not in self._rerun_signatures or (index == 0 and not cell.fresh):
                 self._rerun_signatures.add(key)
                 rerun = make_rerun_job(result.cell, cell, row.seed, str(self._folder.parent), self._folder.name)

@@ -44,8 +44,8 @@ from splitbrain.harness.util.text import format_count
 
 logger = logging.getLogger("splitbrain")
 
-# Limits the number of failure messages per seed, to keep the result of a job with many seeds small. A seed with more
-# distinct violations than this keeps one message for each violation.
+# Each seed keeps this many failure messages, or one for each distinct violation if that is more. Further messages are
+# dropped, to keep the result of a job with many seeds small.
 MAX_REASONS_PER_SEED = 3
 # A failing seed is simulated again with each of these extra seeds (salts), to see which other symptoms its bug can
 # cause. A salt changes the random behaviour of the network, disks and clocks, but not the operations or faults.
@@ -169,10 +169,12 @@ def run_job(job: Job, runner: PlanRunner = run_test_for_campaign) -> JobResult:
 
 
 def _find_variants_of_failures(plan: Plan, rows: Sequence[SeedResult]) -> dict[str, dict[str, int]]:
-    """Finds out which other symptoms each failure can have, by simulating its seed again with other timing.
+    """Simulates failing seeds again with different timing, and returns which symptoms they then show.
 
-    For example, the result {"A": {"A": 5, "B": 2}} means that a seed with the symptom A showed A five times and B
-    twice. If several seeds failed with the same symptom, only the first is simulated again.
+    For example, a seed fails with symptom A and is simulated six more times. Four of those simulations show A, and two
+    show B. The result is {"A": {"A": 5, "B": 2}}, because the original failure counts too.
+
+    If several seeds failed with the same symptom, only the first seed is simulated again.
     """
     variants: dict[str, dict[str, int]] = {}
     for row in rows:
@@ -185,10 +187,11 @@ def _find_variants_of_failures(plan: Plan, rows: Sequence[SeedResult]) -> dict[s
 def count_failures_across_timing_seeds(scenario: Scenario, signature: str) -> dict[str, int]:
     """Simulates a failing scenario several more times with different timing, and counts how often each symptom occurs.
 
-    A symptom is a label such as `stale-read/follower`. The original failure, `signature`, is counted too.
+    A symptom is a label such as `stale-read/follower`. The counts include the original run, whose symptom was
+    `signature`.
 
-    One bug can break several rules, and chance decides which rule breaks first. `cluster_failures_by_cause` uses these
-    counts to recognize different symptoms of the same bug.
+    One bug can show different symptoms, depending on the timing. `cluster_failures_by_cause` uses the counts to
+    recognize which symptoms belong to the same bug.
     """
     counts = Counter([signature])
     for salt in VARIANT_SALTS:

@@ -42,8 +42,8 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     signature: str
     also: tuple[str, ...] = ()  # These are further signatures of the same failure.
-    # Names of builds that contain a deliberate bug. If any are listed, the entry applies only to them. Such a build is
-    # meant to fail, so all of its failures then count as known, whatever their signature.
+    # The builds with a deliberate bug to which this known failure applies. An empty tuple means all builds. A build
+    # that is listed here is meant to fail, so any failure of that build counts as known.
     planted: tuple[str, ...] = ()
     status: TriageStatus = TriageStatus.KNOWN
     since: dt.date | None = None

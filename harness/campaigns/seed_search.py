@@ -38,7 +38,8 @@ from splitbrain.harness.util.text import format_count
 # Seeds go to the worker processes in chunks. A chunk is sized to take about this long, up to `MAX_CHUNK_SEEDS` seeds.
 TARGET_CHUNK_SECONDS = 1.0
 MAX_CHUNK_SEEDS = 64
-# Several chunks are queued for each worker process, so that it keeps working while a slow earlier chunk finishes.
+# This many batches of seeds are queued per worker process. Results are collected in order, so without this reserve, one
+# slow batch would leave the other workers idle.
 QUEUED_CHUNKS_PER_PROCESS = 4
 MAX_REASONS_PER_RUN = 6
 PROGRESS_INTERVAL_SECONDS = 0.5

@@ -85,7 +85,10 @@ class ClusterBackend:
         return self.starter.start(address, (sys.executable, *python_arguments), os.environ, self.folder, streams)
 
     def restore_external_nodes(self) -> None:
-        """Undoes all faults on external nodes while the adapter can still be called. Raises `ClusterError`."""
+        """Undoes all faults on nodes that run outside the harness. Raises `ClusterError` on failure.
+
+        This must happen before the client processes stop, because they run the adapter code that undoes the faults.
+        """
 
     def teardown_steps(self) -> Iterator[CleanupStep]:
         """Yields the steps that release the backend's resources after all nodes have exited."""

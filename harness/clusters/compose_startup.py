@@ -22,10 +22,11 @@ EXCUSE = "the start of the cluster"
 POLL_INTERVAL_SECONDS = 0.02
 RESTART_DELAY_SECONDS = 0.5
 ONE_SHOT_TIMEOUT_SECONDS = 180.0
-# After a node has passed its health check, the services that depend on it wait up to this long for its port to open.
-# The health check alone is not enough: the PostgreSQL and MySQL images pass it while they still run a temporary server
-# on a Unix socket. (Docker checks too rarely to notice this.) The wait is limited, because the node may itself be
-# waiting for one of those services.
+# The services that depend on a node wait up to this long for the node's port to open, after its health check has
+# passed. The wait is limited, because the node may itself be waiting for one of those services.
+#
+# The health check alone is not enough. The PostgreSQL and MySQL images pass it while they still run a temporary server
+# on a Unix socket. Docker runs its health checks too rarely to hit that short period.
 PORT_WAIT_SECONDS = ROLE_START_TIMEOUT_SECONDS / 2
 
 

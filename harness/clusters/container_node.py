@@ -231,7 +231,10 @@ class ContainerNodeRuntime:
                 raise
 
     def is_stopped(self) -> bool:
-        """Reads the state from the kernel, or from Docker if the process is not visible. Raises `APIError`."""
+        """Returns whether the container is paused.
+
+        If the container's process is not visible from here, Docker is asked. Raises `APIError` if that request fails.
+        """
         if self._process:
             return tree.is_tree_stopped(self.pid)
         return bool(self._engine.api.inspect_container(self._container_id)["State"]["Paused"])

@@ -1,11 +1,11 @@
 """Kills a node in the middle of its very first start, to test whether the node can start again afterwards.
 
-The node is killed at a chosen file system call, such as an fsync or a rename. This happens before the main loop, which
-injects all other faults. So this module kills the node itself, and then adds the crash to the run's list of faults for
-reports and replays.
+The node is killed at a chosen file system call, such as an fsync or a rename. The main loop, which injects all other
+faults, is not running yet. So this module does the kill itself, and adds it to the run's list of faults for reports and
+replays.
 
-If the node cannot start again, the store is blamed. That is fair only if the node can start at all, so the first run of
-a series does not kill it. That run also records the file system calls at which later runs can kill the node.
+When a store is tested for the first time, no node is killed. That run shows that the store can start at all, so that a
+later failure can be blamed on the kill. It also records the system calls at which later runs can kill a node.
 """
 
 from __future__ import annotations
@@ -52,8 +52,8 @@ from splitbrain.harness.outcome import Check
 from splitbrain.harness.util.errors import HostError
 
 FAULT_ID = f"{CRASH.name}-0"
-# The node is killed with SIGKILL, so it keeps the data that it has not synced. A simulated power cut would also discard
-# files that the adapter's set-up scripts wrote without syncing, and the store would be blamed for that.
+# The crash is a SIGKILL, which loses no unsynced data. A simulated power cut would also discard the files that the
+# adapter's set-up scripts wrote without syncing. The store would be wrongly blamed for that loss.
 CRASH_KIND = "kill"
 # Successive runs crash a starting node at one file system call after another. Once all calls have been tried, only this
 # fraction of runs still crashes a node during its first start.
@@ -77,20 +77,21 @@ class FirstStart:
     """
 
     def __init__(self) -> None:
-        # Records the file system calls at which nodes were crashed. Crash faults later in the run use the same object.
+        # Records the file system calls at which nodes were crashed. Later crash faults add to this record, so it covers
+        # the whole run.
         self.crash_coverage = CrashCoverage()
 
     def inspect_program(self, program: NodeProgram) -> None:
         """Lets a subclass examine a node's command line before the node starts. Does nothing by default."""
 
     def arm_crash_trap(self, disks: Disks | None) -> None:
-        """Tells the interceptor of file system calls to stop the node when it makes the chosen call."""
+        """Arranges for the starting node to be paused at the file system call at which it is to be killed."""
 
     def crash_and_restart_node(self, context: FaultContext) -> None:
         """Waits until the node reaches the crash point, kills the node there, and starts it again."""
 
     def add_to_schedule(self, log: RunLog) -> None:
-        """Adds the crash that has happened to the run's fault schedule, so that a replay repeats it."""
+        """If a node was crashed, adds that crash to the run's fault schedule, so that a replay repeats it."""
 
     def record_failed_opening(self, log: RunLog) -> None:
         """If a node was crashed during its first start and the cluster never came up, logs that crash.
@@ -220,8 +221,11 @@ class FirstStartCrash(FirstStart):
 def plan_crash_during_first_boot(log: RunLog, earlier_runs: CoverageRecord | None) -> FirstStart:
     """Decides whether, and at which file system call, a node is killed during its very first start.
 
-    If the run's fault schedule contains such a kill, that kill is used. Otherwise this function may choose one, and
-    prefers calls that `earlier_runs` have not tested. It chooses none if `earlier_runs` is None. Raises `ClusterError`.
+    If the run's fault schedule requests such a kill, the schedule is followed. Raises `ClusterError` if that request is
+    invalid.
+
+    Otherwise, the decision is based on `earlier_runs`, and prefers calls that have not been tested yet. Without
+    `earlier_runs`, no node is killed.
     """
     for fault in log.schedule:
         if fault.family == CRASH.name and fault.parameters.get("phase") == NodePhase.FIRST_START:

@@ -112,7 +112,7 @@ def write_connection_info_file(access: DevClusterAccess) -> None:
     """Writes a development cluster's URLs and credentials to a file. They are valid while this process lives."""
     path = connection_info_path()
     path.parent.mkdir(parents=True, exist_ok=True)
-    # The access file contains the token, so only its owner may read it.
+    # The file contains the cluster's secret access token, so only the file's owner may read it.
     path.touch(0o600)
     owner = RecordedProcess(os.getpid(), read_process_start_time(os.getpid()), "playground")
     path.write_bytes(msgspec.json.encode(_AccessFile(access, owner)))

@@ -236,10 +236,10 @@ class ExternalBackend(ClusterBackend):
             raise ClusterError(f"{method} of {node}: {error}") from error
 
     def address_of_host(self, last_octet: int) -> str:
-        """Returns the HOST:PORT of the node with this number.
+        """Returns the HOST:PORT of a node. The first node has `last_octet == FIRST_NODE_OCTET`, and so on.
 
-        If the number belongs to a client process, returns a placeholder such as "clients-101". Clients of an external
-        cluster have no IP addresses of their own.
+        Any other `last_octet` stands for a client process. Clients of an external cluster have no IP addresses of their
+        own, so the result is then a dummy address such as "clients-101".
         """
         node_index = last_octet - FIRST_NODE_OCTET
         if 0 <= node_index < len(self._addresses):

@@ -27,13 +27,13 @@ class LeaderTracker:
         self.leaders = LeaderHistory()
         self._reports = reports
         self._claimed_terms: dict[str, int] = {}
-        # Not every store numbers its leaders with terms, as Raft does. In those that do not, a leader always reports
-        # the term 1. So a higher term proves that this store has real terms.
+        # Whether the store numbers its leaders with terms, as Raft does. In a store without terms, every leader reports
+        # the term 1. So this becomes True once any node reports a term above 1.
         self._store_has_terms = False
         self._unresponsive_nodes: set[str] = set()
 
     def record_node_events(self, events: list[tuple[str, dict[str, Any]]]) -> None:
-        """Reports the (node, event) pairs that were read from the nodes' event files, and records their elections."""
+        """Queues the events from the nodes' event files for the main loop, and notes any newly elected leader."""
         reports: list[ClusterReport] = []
         for node, event in events:
             kind = event.get("kind", "")
@@ -82,9 +82,11 @@ class LeaderTracker:
 
     def _record_resignation(self, node: str, at_ns: int, *, was_unresponsive: bool) -> None:
         self._reports.add(NodeEvent(node=node, kind="resigned", at=at_ns, fields={"term": self.leaders.term}))
-        # In a store without terms, two nodes may both claim to lead, and there is no way to tell which claim is newer.
-        # So when the presumed leader resigns, the other node is recorded as newly elected. This is skipped if the old
-        # leader resigns on returning from an outage, such as a restart or a pause.
+        # In a store without terms, two nodes may both claim to lead, and the tracker cannot tell which claim is newer.
+        # So when the presumed leader resigns, the other node is recorded as newly elected.
+        #
+        # No election is recorded if the resigning node did not respond to the previous poll, for example because it was
+        # restarting or paused.
         other_claimants = [
             other for other, term in self._claimed_terms.items() if term and other not in self._unresponsive_nodes
         ]

@@ -168,8 +168,8 @@ def open_local_cluster(
         reports,
         say,
         needs_sync_tracking=any_fault_needs_fsync_interception(families),
-        # A third-party store may switch from root to another user, but the built-in store never does. The built-in
-        # store is recognized by `events`, because no other store writes event files.
+        # A node that switches from root to another user needs a data folder that this user can reach. Only third-party
+        # stores may switch. They are recognized by their lack of event files, which only the built-in store writes.
         nodes_may_drop_root=not adapter.capabilities.events,
     )
     return RealCluster(node_ids, adapter, backend, reports, workers, first_start)

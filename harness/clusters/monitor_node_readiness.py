@@ -37,7 +37,7 @@ class PortMonitor:
         self._closed = closed
         self._node_starting = node_starting
         self._on_error = on_error
-        # Nodes are identified here by pid instead of by name, so that a restarted node starts with a clean record.
+        # Failed probes are counted by pid instead of by node name, so that the count starts at 0 after a restart.
         self._failed_probes: Counter[int] = Counter()
         self._daemonized_pids: set[int] = set()
         threading.Thread(target=self._poll_until_closed, name="port-monitor", daemon=True).start()

@@ -134,7 +134,7 @@ class Nemesis:
     def _report_progress(
         self, fault_id: str, phase: FaultPhase, resolved: dict[str, Any], evidence: dict[str, Any]
     ) -> None:
-        """Reports a phase of a fault. If the phase is a failure, its reason includes the adapter's recent errors."""
+        """Reports the progress of a fault. If the fault has failed, the report includes the adapter's recent errors."""
         implementation = FAULT_TYPES[self._lifecycles[fault_id].fault.family].real
         if phase in FAILURE_PHASES and implementation:
             reasons = list(self._context.admin.recent_errors(implementation.adapter_methods))

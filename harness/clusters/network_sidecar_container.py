@@ -1,7 +1,7 @@
-"""Controls a run's Docker network through a sidecar container, for a harness that may use Docker but is not root.
+"""Controls a run's Docker network through a sidecar container, when the harness has Docker access but is not root.
 
-The sidecar shares the host's network and PID namespaces, and has only the capabilities that partitions and probes
-need. It exits when its stdin closes, so it ends with the harness. It runs `harness/net/netns/bridge_control_server.py`.
+The sidecar shares the host's network and PID namespaces, and has only the capabilities that partitions and probes need.
+It exits when its stdin closes, so it ends with the harness. It runs `harness/net/netns/bridge_control_server.py`.
 """
 
 from __future__ import annotations

@@ -45,14 +45,14 @@ class NodeStartup:
         self._unexpected_exit_statuses: dict[str, int | None] = {}
 
     def start_first_roles(self) -> None:
-        """Starts the nodes of all roles that do not depend on another role. Raises `ClusterError`."""
+        """Starts the nodes that do not have to wait for other nodes. Raises `ClusterError` if a start fails."""
         if not self._backend.starts_all_nodes_itself:
             self._start_roles([role for role in self._topology.roles if not role.starts_after])
 
     def start_remaining_roles(self) -> None:
-        """Starts the nodes that `start_first_roles` has not started. Raises `ClusterError`.
+        """Starts the remaining nodes, such as an application that has to wait for its database.
 
-        The caller must already be monitoring the nodes' ports and exits.
+        The caller must already be monitoring the nodes' ports and exits. Raises `ClusterError` if a start fails.
         """
         if self._backend.starts_all_nodes_itself:
             self._backend.start_all_nodes(self._nodes, self._describe_slow_start)
@@ -65,7 +65,7 @@ class NodeStartup:
         map_in_threads(self._start_node_with_install_hint, [self._nodes[name] for role in roles for name in role.nodes])
 
     def _start_waiting_roles(self) -> None:
-        """Starts each remaining role as soon as the roles that it waits for are ready. Raises `ClusterError`."""
+        """Starts each group of nodes as soon as the nodes that it depends on are ready. Raises `ClusterError`."""
         waiting = [role for role in self._topology.roles if role.starts_after]
 
         def list_startable_roles() -> list[RoleLayout]:

@@ -27,18 +27,18 @@ CRASH_POINT_TIMEOUT_SECONDS = 20.0
 # reported by its effect, as "create" or "truncate".
 # Plain writes are not intercepted, because that would slow down every request.
 CALL_KINDS = {signature.kind for signature in SYSCALL_SIGNATURES.values()} - {"open", WRITE_CALL}
-# With this setting, a node's file system calls are recorded, but the node is never paused. It asks for a pause at a
-# call with an empty name, and no such call exists.
+# This breakpoint records a node's file system calls, but never pauses the node. It matches only a call with an empty
+# name, and no such call exists.
 RECORD_ONLY_TRAP = TrapSpec(TrapMode.BEFORE, only="")
 # A node is allowed to exit after a test has injected an I/O error. This text is recorded as the reason.
 FAILED_CALL_EXCUSE = "a call that the test has failed"
 
 
 class ObservedNode:
-    """Records the file system calls of one node, and can pause the node at one of them.
+    """Records the file system calls of one node, and can pause the node at one of them, like a breakpoint.
 
-    A call is identified by a name such as `sync wal/*.wal`, which the code calls a crash point. A breakpoint at such a
-    call is called a trap.
+    Calls have labels such as `sync wal/*.wal`. In the method names, such a label is a "crash point", and the breakpoint
+    is a "trap".
     """
 
     def __init__(self, cluster: RealCluster, name: str, raise_if_cluster_failed: Callable[[], None]) -> None:
@@ -62,7 +62,7 @@ class ObservedNode:
 
     @property
     def is_trapped(self) -> bool:
-        """Returns whether the node is paused at a file system call, or is set to be paused at one."""
+        """Returns whether a test has set a breakpoint on the node's file system calls, even if it is not hit yet."""
         return self._trap is not None
 
     @property
@@ -287,7 +287,10 @@ class Hold:
 
 
 def _build_hold_trap(before: str | None, after: str | None) -> TrapSpec:
-    """Returns at which system call to pause a node, given the arguments of `NodeControl.hold`. Raises `UsageError`."""
+    """Returns the breakpoint for a call such as `hold(before="sync wal/*.wal")`.
+
+    Raises `UsageError` unless exactly one of the arguments is given, and names a kind of call and a relative path.
+    """
     point = before or after
     if not isinstance(point, str) or (before and after):
         raise UsageError('hold() takes either before or after, as in hold(before="sync wal/*.wal")')

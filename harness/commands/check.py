@@ -288,7 +288,10 @@ def _check_and_write_report(file: Path, settings: CheckSettings, out: Path) -> _
 
 
 def _check_converted_copy(copy: Path, file: Path, original: History, settings: CheckSettings) -> _FileCheckResult:
-    """Checks the converted copy of `file`, and makes the verdict and its warnings refer to the original."""
+    """Checks `copy`, which holds the history from the user's `file` in the format used for reports.
+
+    The returned verdict also mentions any warnings and skipped input from the user's file.
+    """
     result = _check_and_print_warnings(copy, replace(settings, format=copy.suffix[1:]), original_file=file)
     with _add_file_name_to_errors(file, settings):
         add_ignored_input_from_original_file(

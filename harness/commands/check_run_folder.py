@@ -93,9 +93,11 @@ def list_histories_to_check(path: Path, settings: CheckSettings) -> list[History
         return [HistoryToCheck(history, settings.workload)]
     load_error = register_workloads_of_run(path)
     present = _read_workload_names(history)
-    # A user's workload may fail to load, for example because its file has moved. In a history with several workloads,
-    # that workload would be skipped silently, so an error is raised instead. A history with only one workload can still
-    # be checked: the checker guesses a model from the operations, or asks for one.
+    # A user's workload may fail to load, for example because its file has moved. If the history also has other
+    # workloads, only those would be checked, and the user would not notice. So that case is an error.
+    #
+    # A history with a single workload can still be checked. The checker then guesses a model from the operations, or
+    # asks for one.
     if load_error and settings.model is None and len(present) > 1 and not present <= WORKLOADS.keys():
         missing = escape_single_line(", ".join(sorted(present - WORKLOADS.keys())))
         raise UsageError(f"{missing} cannot be checked: {load_error}; --workload selects another workload of this run")
@@ -178,8 +180,8 @@ def recheck_history_with_run_settings(
     if isinstance(parsed, Verdict):
         return parsed
     content = history.read_bytes()
-    # `decode_json_lines` ignores the last line unless it ends in a newline, so a newline is appended. But after a
-    # parser warning, the last line may be incomplete, and then it should be ignored.
+    # `decode_json_lines` ignores a last line that has no newline, so a newline is appended. If `read_history` gave a
+    # warning, the last line may be cut off. No newline is appended then, so that the line is ignored.
     events = decode_json_lines(content if parsed.warnings else content + b"\n")
     if settings.workload not in parsed.workloads():
         # The history has no operations of this workload. Returning None lets the ordinary check report that.

@@ -144,8 +144,8 @@ def run_cli_command(
         copy_plan_with_workloads(plan, split_comma_option(workload)), find_settings_given_by_user(context)
     )
     if rate is None:
-        # A rate of 0 means "choose the request rate from each build's measured throughput". Only some comparisons
-        # measure the throughput before the faults start. The others use the fixed default rate.
+        # A rate of 0 means "derive the request rate from each build's measured throughput". That works only in
+        # comparisons that measure the throughput before the faults start. The others need a fixed rate.
         rate = 0.0 if should_alternate_load_between_builds(plan) else DEFAULT_PLAN.rate
     spec = ComparisonSpec(
         plan=replace(plan, rate=rate),

@@ -79,8 +79,8 @@ def _make_random_scenario(
 def _make_bank_scenario(seed: int, *, build: str) -> Scenario:
     """Returns a scenario with two simultaneous withdrawals from one bank account.
 
-    The tutorial shows Raft log entries, and the initial balance has none. So the scenario starts with a transfer of 0.
-    That transfer changes nothing, but its log entry shows the balance.
+    The tutorial shows the Raft log, but the initial balance does not appear in any log entry. So the scenario starts
+    with a transfer of 0, which changes nothing but adds an entry that shows the balance.
     """
     empty_transfer = {"from": SHARED_ACCOUNT, "to": SHARED_ACCOUNT, "amount": 0}
     first_operation = PlannedOp(SECOND // 2, len(WITHDRAWALS), BANK_WORKLOAD, "transfer", BANK_KEY, empty_transfer)

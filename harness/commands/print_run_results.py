@@ -92,7 +92,10 @@ def print_roles_never_hit(records: Sequence[RunResult]) -> None:
 
 
 def print_findings(outcome: Outcome, findings: Sequence[Finding]) -> None:
-    """Prints the outcome with the most important finding, then further findings, each with one fact per line."""
+    """Prints a run's outcome and its findings, with the most important finding as the headline.
+
+    The details of each finding are indented below it, one per line.
+    """
     (headline, *facts), *other_findings = map(format_finding_for_terminal, sort_root_causes_first(findings))
     details = [f"    {fact}" for fact in facts]
     for other_headline, *other_facts in other_findings[: MAX_PRINTED_FINDINGS - 1]:
@@ -111,9 +114,9 @@ def _print_pages_and_commands(record: RunResult) -> None:
     if (visualiser := page.with_name(VISUALISER_FILE)).is_file():
         print_lines_with_label("visualiser", str(visualiser))
     print_lines_with_label("again", record.command)
-    # After a violation, suggest the `replay` command, which injects the recorded faults again. A simulated run always
-    # gets this hint. A real run gets it only with `--faults chaos`. That option prefers untried faults, so repeating
-    # the original command would inject different ones.
+    # After a violation in a simulated run or a run with `--faults chaos`, suggest `replay`, which injects the recorded
+    # faults again. On real nodes, chaos prefers untried faults, so repeating the original command would inject
+    # different ones.
     if (record.cluster == "sim" or record.coverage) and record.outcome == Outcome.VIOLATION and record.run:
         print_lines_with_label("replay", shlex.join([PROGRAM, "replay", relative_to_cwd(Path(record.run))]))
 

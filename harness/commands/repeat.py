@@ -83,8 +83,8 @@ class Claim(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # The anomaly counts as reproduced if a run violates one of these rules.
     confirming_rules: tuple[str, ...] = msgspec.field(default=(), name="shows")
     max_runs: Annotated[int, msgspec.Meta(ge=1)] = msgspec.field(default=10, name="runs")
-    # The reason why Splitbrain cannot test for the anomaly, or "" if it can. An untestable anomaly has no test
-    # settings.
+    # Why Splitbrain cannot test this claim of the published report, or "" if it can. A claim has either this reason, or
+    # both `run_options` and `confirming_rules`.
     untestable_reason: str = msgspec.field(default="", name="untried")
     # The store settings (NAME=VALUE) that the original report, such as a Jepsen analysis, used to find the anomaly.
     # `--set` cannot override them, because a violation under other settings would not confirm that report.

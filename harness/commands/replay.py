@@ -84,9 +84,9 @@ def run_cli_command(
         source = replace(source, scenario=replace_scenario_fields(source.scenario, skip_adapter_check=True))
     plan = source.scenario.plan
     if not cluster:
-        # The built-in store is normally replayed in the simulator. But the simulator cannot reproduce all real faults,
-        # such as a crash at a chosen system call. It also runs faults with several steps, and maintenance such as a
-        # compaction, differently. A run with such faults is replayed on its original type of cluster.
+        # The built-in store is normally replayed in the simulator. But the simulator cannot reproduce some faults
+        # exactly: crashes at a chosen system call, faults with several steps, and maintenance such as a compaction. A
+        # run with such faults is replayed on its original type of cluster.
         cluster = "sim" if plan.system == BUILTIN and not has_scripted_faults(source.scenario) else plan.cluster
     folder, progress = Path(out).absolute(), make_progress_reporter()
     if cluster != "sim":

@@ -82,8 +82,8 @@ class RunMounts:
             root = self.locate(storage)
             for folder, _, names in os.walk(root):
                 for copy in (Path(folder, name) for name in names):
-                    # A file that the run created has no original, so `filecmp.cmp` raises an error and the file is not
-                    # deleted.
+                    # Files that were created during the run must be kept. The user's folder has no such file to compare
+                    # with, so `filecmp.cmp` raises an error, which skips the deletion.
                     with suppress(OSError):
                         if filecmp.cmp(copy, storage.original / copy.relative_to(root)):
                             copy.unlink()

@@ -1,6 +1,7 @@
-"""Guesses from a Compose file what an adapter has to declare: roles, ports, clients and one-shot services.
+"""Guesses from a Compose file how to test its services: their kinds, ports and clients, and which ones run only once.
 
-`splitbrain new` writes the guesses into the adapter, where the user can correct them. A run never guesses.
+`splitbrain new` writes the guesses into a new adapter, where the user can correct them. Test runs use only what the
+adapter says, and make no guesses of their own.
 """
 
 from __future__ import annotations
@@ -75,9 +76,10 @@ def guess_dashboards(project: Project) -> list[str]:
 
 
 def guess_run_once_services(project: Project) -> list[str]:
-    """Guesses which services run once and then exit, such as a database migration.
+    """Returns the services that probably run once and then exit, such as a database migration.
 
-    If another service waits for a service to complete, no guess is needed. Such a service is not returned.
+    The result omits services that `depends_on` already marks as running to completion. Splitbrain recognizes those
+    without guessing.
     """
     awaited = project.find_awaited_one_shots()
     one_shots = []

@@ -65,9 +65,8 @@ def plan_mounts(deployment: Deployment) -> MountPlan:
     storages: dict[StorageKey, Storage] = {}
     for key, key_uses in uses.items():
         owner = _find_owner(key, key_uses)
-        # Each node's volume has a different name, so the folder is named after its mount point in the container
-        # instead. A file then has the same relative path on every node. This matters because crashes at system calls
-        # are tracked by file path.
+        # A volume's host folder is named after its mount point in the container, because volume names differ between
+        # nodes. A file then has the same relative path on every node, which is needed to track crashes by file path.
         target = next(mount.target for instance, mount in key_uses if not owner or instance.name == owner)
         name = _choose_storage_name(target, {storage.name for storage in storages.values() if storage.owner == owner})
         storages[key] = Storage(name, owner, key if isinstance(key, Path) else None)
@@ -123,10 +122,12 @@ def _choose_storage_name(target: str, taken_names: set[str]) -> str:
 
 def _find_owner(key: StorageKey, uses: list[tuple[Instance, Mount]]) -> str:
     # A single mounted file, such as a configuration or a script, is kept out of the node's data folder. A simulated
-    # power cut would replace the file there, and the container would still have the old inode mounted.
+    # power cut replaces files in that folder with saved copies, but the container would still have the old inode
+    # mounted.
     if isinstance(key, Path) and key.is_file():
         return ""
-    # Services that run only once, for set-up, are not counted, because they finish before the first fault.
+    # A volume belongs to a node if no other node uses it. Services that run only once, for set-up, may use it too,
+    # because they finish before the first fault.
     nodes = {instance.name for instance, _ in uses if instance.is_node}
     is_written_by_node = any(instance.is_node and not mount.read_only for instance, mount in uses)
     return nodes.pop() if len(nodes) == 1 and is_written_by_node else ""
@@ -151,8 +152,9 @@ def _plan_instance_mounts(
             planned[mount.target] = PlannedMount(
                 mount.target, storages[key], str(source.relative_to(key)), mount.read_only
             )
-        # A mounted folder such as ./data may contain a folder that another service writes to, such as ./data/db. The
-        # run has a separate copy of the inner folder, so that copy is mounted in its place.
+        # A mounted folder such as ./data may contain a folder that another service writes to, such as ./data/db. That
+        # service writes to the run's own copy of ./data/db. To make those writes visible here, the copy is mounted on
+        # top.
         for inner_path in copied_paths:
             storage = storages[inner_path]
             is_visible = not instance.is_node or storage.owner in {"", instance.name}

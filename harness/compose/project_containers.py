@@ -52,8 +52,8 @@ class Deployment(msgspec.Struct, frozen=True):
 def list_mounted_files(project: Project, service: Service, *, with_data_folders: bool = True) -> list[Path]:
     """Returns the host files that a service mounts. For a mounted folder, only its top-level files are returned.
 
-    If `with_data_folders` is False, folders that the service may write to are skipped. Their files can change at any
-    time, for example if the user is running the same project.
+    If `with_data_folders` is False, folders that the service may write to are skipped. Use this to detect changes to
+    the project itself. Data files can change at any time, for example while the user is running the project.
     """
     sources = [
         mount.source

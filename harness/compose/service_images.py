@@ -57,7 +57,8 @@ def ensure_service_images(
 ) -> dict[str, ServiceImage]:
     """Returns the image of each service, after building those that have a `build`. Raises `ClusterError`."""
     tags = _build_service_images(source, project, report_progress)
-    # A service may use an image that another service builds, so the user's tags are mapped to the new tags.
+    # Splitbrain gives the images that it builds its own tags. A service may refer to such an image by the tag in the
+    # Compose file, so this dict translates that tag to Splitbrain's tag.
     tags_by_user_tag = {_add_default_tag(project.services[name].image): tag for name, tag in tags.items()}
     images = {}
     missing = []

@@ -27,8 +27,8 @@ from splitbrain.harness.containers.container_options import ContainerOptions
 # test load from reaching, say, a production database whose name is in an environment variable.
 NO_UPSTREAM_DNS = ("127.0.0.1",)
 NO_SEARCH_DOMAINS = (".",)
-# These resolver options make the lookup of an unknown name fail quickly. `ndots` makes Docker reject names without a
-# dot at once. For names with a dot, Docker 20.10 never responds, so the timeout is kept short.
+# These resolver options make the lookup of an unknown name fail quickly. With `ndots`, Docker rejects an unknown name
+# at once if it has no dot. If the unknown name has a dot, Docker 20.10 never responds, so the timeout is kept short.
 FAIL_FAST_DNS_OPTIONS = ("ndots:1", "timeout:1", "attempts:1")
 NANO_CPUS_PER_CPU = 1_000_000_000
 
@@ -48,7 +48,7 @@ def combine_entrypoint_and_command(service: Service, defaults: ImageDefaults) ->
 
 
 class ServiceTranslator:
-    """Translates the services of a deployment for one run, in which the containers have the given addresses."""
+    """Translates Compose services into the commands, environments and options of one run's Docker containers."""
 
     def __init__(
         self, deployment: Deployment, addresses: Mapping[Instance, str], other_hosts: Mapping[str, str]

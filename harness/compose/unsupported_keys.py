@@ -95,7 +95,8 @@ def _find_missing_keys(given: Any, supported: Any, path: str) -> Iterator[str]:
             yield from _find_missing_keys(given_item, supported_item, path)
     elif isinstance(given, dict) and path in MAPPINGS_BY_NAME:
         for name, settings in given.items():
-            # Skip `depends_on` entries for services that are not part of the test. `supported` does not have them.
+            # A name is missing from `supported` if the service depends on another service that is left out of the test.
+            # That is not an unsupported key, so it is skipped.
             if isinstance(settings, dict) and name in supported:
                 yield from (f"{path}.{key}" for key in _find_missing_keys(settings, supported[name], ""))
     elif isinstance(given, dict):

@@ -140,13 +140,13 @@ class Plan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # The store settings that `--faults chaos` has chosen at random, each as NAME=VALUE. Unlike the user's own settings,
     # they are not part of the store's display name (`target_name`).
     varied_options: tuple[str, ...] = ()
-    # The node counts that the user has given for individual kinds of node, such as "app=3".
+    # How many nodes of each kind the user has requested, such as "app=3".
     role_counts: tuple[str, ...] = ()
     # The kinds of node (roles) that the store has, such as "app" and "db", each with the names of its nodes. This is
     # empty unless the adapter declares roles. `nodes` counts the nodes of all roles.
     roles: tuple[RoleLayout, ...] = ()
-    # A store with several kinds of node has different defaults for `nodes`, `rate` and `concurrency`. This field says
-    # which of the three the user has left at those defaults.
+    # If a store has several kinds of node, Splitbrain chooses `nodes`, `rate` and `concurrency` to suit it, unless the
+    # user has set them. This lists the fields that were chosen in this way.
     fields_set_by_roles: tuple[str, ...] = ()
     # The names of the faults that the adapter defines.
     custom_faults: tuple[str, ...] = ()
@@ -265,8 +265,8 @@ def mark_explicit_fields(plan: Plan, fields_set_by_user: Collection[str]) -> Pla
     changeable = list(FIELDS_DRAWN_BY_CHAOS) if CHAOS in plan.faults else []
     if plan.system != BUILTIN and CHAOS not in plan.faults:
         changeable.append("faults")
-        # The adapter may later replace the default number of nodes, rate and concurrency. If the user has explicitly
-        # asked for a default value, that request must be recorded here. Any other value is obviously the user's choice.
+        # The adapter may later change the number of nodes, the rate and the concurrency, but only if they still have
+        # their default values. So these fields need protection only if the user has asked for exactly the default.
         changeable += [name for name in FIELDS_SET_BY_ROLES if getattr(plan, name) == getattr(Plan(), name)]
     changeable.append("promises")
     if plan.system != BUILTIN or CHAOS in plan.faults:

@@ -21,17 +21,18 @@ from splitbrain.harness.sim.env.environment_parameters import (
 from splitbrain.harness.util.units import MICROSECOND, MILLISECOND
 from splitbrain.raftnode.messages import Limits
 
-# Each run picks one of these keys, with the given probability. The key says how much clock drift the leader's lease
-# must tolerate, in parts per million. The key 0 turns lease reads off.
+# Maps the clock drift that a leader's lease must tolerate, in parts per million, to the probability that a run uses
+# this value. A drift of 0 turns lease reads off.
 LEASE_DRIFT_WEIGHTS = {0: 0.8, 110_000: 0.1, 600_000: 0.1}
 COMPACTION_PROBABILITY = 0.5
-# The upper limit for the mean duration of a simulated disk's occasional slow syncs. These syncs occur throughout a run,
-# so longer ones could make even a correct cluster fail the final liveness check. Only temporary faults may cause longer
-# syncs.
+# A simulated disk sometimes syncs slowly, even without a fault. On average, such a sync takes at most this long. With
+# slower syncs, even a correct cluster could fail the final liveness check, so only temporary faults may cause them.
 MAX_MEAN_LATE_SYNC_NS = 200 * MILLISECOND
-# In some runs, the nodes may have different Raft settings. Each node then keeps the cluster's settings with the first
-# probability, and otherwise gets its own. With the second probability, its own settings turn off Raft's protections
-# against needless elections (pre-vote and leader stickiness).
+# In some runs, the nodes may have different Raft settings. `SHARED_LIMITS_PROBABILITY` is the chance that a node keeps
+# the cluster's settings anyway.
+#
+# `DISRUPTIVE_NODE_PROBABILITY` is the chance that a node with its own settings runs without pre-vote and leader
+# stickiness. Such a node can cause needless elections.
 SHARED_LIMITS_PROBABILITY = 0.3
 DISRUPTIVE_NODE_PROBABILITY = 0.2
 

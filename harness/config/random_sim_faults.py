@@ -127,7 +127,7 @@ def draw_event_triggered_faults(
     is_back_to_back = rng.random() < BACK_TO_BACK_PROBABILITY
     follow_up_name = rng.choice(FOLLOW_UP_SAMPLER_NAMES) if rng.random() < FOLLOW_UP_PROBABILITY else None
     if rng.random() < KILL_THEN_POWER_CUT_PROBABILITY and fault_type is None:
-        # This tests two failures in a row: a node is killed at a disk write, and loses power soon after it restarts.
+        # Inject two faults in a row: kill a node at a disk write, and cut its power soon after it restarts.
         event, sampler_name, follow_up_name = rng.choice(DISK_WRITE_EVENTS), "kill", "power"
     stride = rng.randint(1, TRIGGER_EVENT_STRIDES[event])
     nth_event = rng.randint(1, stride)
@@ -144,8 +144,8 @@ def draw_event_triggered_faults(
         fault_id = f"{name}-{number}"
         at = Trigger(on=event, nth=nth_event, after=_add_jitter(rng, delay_ns, jitter_ratio), within=deadline_ns)
         until = _draw_end_trigger(rng, duration_ns, jitter_ratio)
-        # In some sequences, each fault lasts until the next one starts. For example, an isolated leader rejoins the
-        # cluster just as the next leader is isolated.
+        # With `is_back_to_back`, each fault lasts until the next one starts. For example, an isolated leader rejoins
+        # the cluster just as the next leader is isolated.
         if is_back_to_back and number < FAULTS_PER_SERIES:
             until = Trigger(on=f"{name}-{number + 1}:installed")
         faults.append(_draw_fault(rng, fault_id, sampler, node_ids, at, until))

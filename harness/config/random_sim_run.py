@@ -143,8 +143,8 @@ def _replace_limits(chaos: ChaosConfig, **changes: Any) -> ChaosConfig:
 # An overridden value is still drawn and then discarded, so that an override does not shift the later draws.
 
 
-# This strategy finds the bug from figure 8 of the Raft paper in a third of a second. The other strategies did not find
-# that bug in 550 runs.
+# The "storm" strategy triggers faults right after Raft events, such as elections. It finds the bug from figure 8 of the
+# Raft paper almost at once (in a third of a second). The other strategies missed that bug in 550 runs.
 def _draw_storm_run(rng: Random, overrides: ChaosOverrides) -> ChaosConfig:
     node_count = overrides.get("nodes", rng.choice((3, 3, 3, 4, 5, 5)))
     seconds = overrides.get("seconds", rng.uniform(3.0, 10.0))
@@ -153,8 +153,8 @@ def _draw_storm_run(rng: Random, overrides: ChaosOverrides) -> ChaosConfig:
     events = [event for event in TRIGGER_EVENT_STRIDES if event not in {"configured", *SNAPSHOT_EVENTS}]
     if rng.random() < STORM_TRANSFER_PROBABILITY and node_count > 1:
         faults += draw_timed_faults(rng, node_ids, seconds, ("transfer",), rng.uniform(0.5, 3.0))
-        # The event that triggers a series of faults is picked at random from `events`. Three extra copies of
-        # "transfer-begun" make faults during a leadership transfer more likely.
+        # Faults are triggered by an event that is picked at random from `events`. The start of a leadership transfer is
+        # added to that list three more times, so that it is picked more often.
         events += [TRANSFER_EVENT] * 3
     else:
         events.remove(TRANSFER_EVENT)
@@ -242,8 +242,8 @@ _STRATEGY_FUNCTIONS: dict[str, Callable[[Random, ChaosOverrides], ChaosConfig]] 
 def _add_membership_changes(rng: Random, chaos: ChaosConfig) -> ChaosConfig:
     """Adds membership changes to a run. May also add faults that start right after a membership change."""
     node_ids = _make_node_ids(chaos.nodes)
-    # Bit rot faults are dropped. They can take a node down for good, and a cluster that has shrunk may need that node
-    # for its majority.
+    # A run with membership changes gets no bit rot faults. Bit rot can take a node down for good. Once other members
+    # have been removed, the cluster may need that node for its majority.
     faults = [fault for fault in chaos.faults if fault.family != "rot"]
     faults += draw_timed_faults(rng, node_ids, chaos.seconds, (MEMBERS.name,), rng.uniform(0.5, 3.0))
     if rng.random() < 0.5:

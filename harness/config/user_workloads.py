@@ -24,8 +24,8 @@ from splitbrain.harness.config.import_workload_file import (
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.workload import Workload
 
-# A user's workload may replace a built-in workload with one of these names. Users may have chosen such a name before
-# the built-in workload existed, and their files must keep working.
+# A user's workload may have one of these names, and then overrides the built-in workload of the same name. Users may
+# have chosen the name before the built-in workload existed, and their files must keep working.
 REPLACEABLE_BUILT_IN_WORKLOADS = frozenset({"watch"})
 
 _source_files_by_workload: dict[str, str] = {}
@@ -108,8 +108,8 @@ def _validate_user_workload(workload: Workload, path: Path, file: str) -> None:
     if source is None:
         may_replace = workload.name in REPLACEABLE_BUILT_IN_WORKLOADS
     else:
-        # Two files may define the same workload name if one of the files is an adapter. Several adapters can be tested
-        # in one process, and each run registers its own adapter's workloads again.
+        # A workload name may be reused if either definition comes from an adapter. One process can test several
+        # adapters, which may use the same name. Each run then overwrites the name with its own adapter's workload.
         may_replace = source == str(path) or bool({source, str(path)} & _adapter_files)
     if workload.name in WORKLOADS and not may_replace:
         raise UserWorkloadError(f"{file} has a workload {workload.name!r}, but that name is taken: choose another one")
@@ -121,9 +121,9 @@ def _validate_user_workload(workload: Workload, path: Path, file: str) -> None:
 
 
 def _sample_operation_kinds(workload: Workload) -> set[str]:
-    """Returns a sample of the workload's operation types, such as "read".
+    """Returns up to two operation names that the workload uses, such as "write" and "read".
 
-    The sample has the type of the first generated operation, and the type that the final reads use.
+    One comes from the first generated operation. The other is the operation that reads the data at the end of a run.
     """
     # An exception in the user's generator is ignored here, because the run reports it with its file and line.
     with contextlib.suppress(Exception):

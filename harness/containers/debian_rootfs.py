@@ -109,8 +109,8 @@ def _download_with_dependencies(packages: Sequence[str], apt_options: Sequence[s
         # libraries do. So try again without pretending.
         status_file.write_text("", encoding="utf-8")
         simulation = _run_apt(apt_options, simulate_install, work_folder)
-    # The status file may still pretend that some packages are installed. It is emptied, so that apt does not try to
-    # download those made-up versions.
+    # The dry run above may have used a dpkg status file with fake entries for unwanted packages. The file is emptied
+    # before the download, so that apt does not look for the fake versions.
     status_file.write_text("", encoding="utf-8")
     needed_packages = [line.split()[1] for line in simulation.splitlines() if line.startswith("Inst ")]
     _run_apt(apt_options, ["download", "-qq", *needed_packages], work_folder / "packages")

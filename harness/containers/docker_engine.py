@@ -131,8 +131,9 @@ def _is_owner_dead(labels: dict[str, str]) -> bool:
     except ProcessLookupError:
         return True
     except PermissionError:
-        # A process of another user has this pid. If its start time can be read, it differs from the recorded one, so
-        # the pid has been reused. If /proc hides the process, assume that the original process is still alive.
+        # The pid now belongs to a process of another user. The check above found no matching start time, which has two
+        # possible causes. Either the pid has been reused, so the owner is dead. Or /proc hides the start time, and then
+        # the owner is assumed to be alive.
         return bool(format_owner_process_label(int(pid)))
     return True
 

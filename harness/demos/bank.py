@@ -28,7 +28,7 @@ from splitbrain.workloads.scripted import PlannedOp
 BANK_WORKLOAD = "bank"
 BANK_KEY = "bank0"
 SHARED_ACCOUNT = ACCOUNTS[0]
-# This table maps each client to the account that receives its money, and the amount that it withdraws.
+# Maps each client to its withdrawal: the destination account and the amount.
 WITHDRAWALS = {"A": (ACCOUNTS[1], 70), "B": (ACCOUNTS[2], 50)}
 # The nodes to which client A and client B send their withdrawals.
 CLIENT_NODES = ("n1", "n2")

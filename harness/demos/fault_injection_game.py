@@ -159,7 +159,7 @@ class Game:
         return self._visualise_event(VisualiserEvent(report.at, report.node, report.kind, report.fields))
 
     def _visualise_event(self, event: VisualiserEvent) -> list[VisualiserStep]:
-        """Updates the displayed cluster with an event. Returns one animation frame, or none if nothing is shown."""
+        """Applies an event to the displayed cluster. Returns one animation frame, or [] if the event is not shown."""
         caption = self._state_tracker.apply_event(event)
         if not caption[0]:
             return []

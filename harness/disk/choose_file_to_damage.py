@@ -34,8 +34,9 @@ SPARED_SUFFIXES = frozenset(
     {".cfg", ".cnf", ".conf", ".config", ".env", ".ini", ".properties", ".toml", ".yaml", ".yml"}
     | {".cookie", ".crt", ".pem", ".lock", ".pid", ".py", ".sh"}
 )
-# A store may mistake a flipped bit near the end of a file for a write that a crash interrupted. A bit counts as far
-# from the end if it is in the first half of a file with at least this much data.
+# A store may mistake a flipped bit near the end of a file for an unfinished write, and drop the data without being at
+# fault. A flip is considered safe from this confusion if it is in the first half of a file with at least this much
+# data.
 LARGE_FILE_BYTES = 4096
 MAX_PLACE_BEFORE_TAIL = 0.5
 BITS_PER_BYTE = 8
@@ -47,8 +48,8 @@ class DamageRequest(msgspec.Struct, frozen=True):
     kind: DamageKind
     # `file` says which files may be damaged. It is a glob such as `wal/*.wal`, and must match the end of a file's path.
     file: str
-    # `place` says where to damage the file, from 0 (the start of its data) to 1 (the end). When a block is reverted to
-    # an earlier version, `place` selects among the blocks that differ from that version.
+    # `place` says where to damage the file, from 0 (the start of its data) to 1 (the end). If the damage restores a
+    # block's old content, 0 is the first block that has changed, and 1 is the last.
     place: float
     # `seed` determines the random choices, such as which file to damage and which bit to flip.
     seed: int
@@ -89,7 +90,8 @@ class DamageChooser(msgspec.Struct, frozen=True):
     """Plans damage to the files of a node that is down, without changing them."""
 
     paths_by_kind: Mapping[str, list[Path]]
-    # Maps each file name pattern to how often such files have received the requested type of damage, in all runs.
+    # Maps a file name pattern, such as `wal/*.wal`, to how often such files have had this type of damage in all runs.
+    # The least tested pattern is chosen first.
     tries_by_kind: Mapping[str, int]
     # An earlier copy of the data folder. It is needed only for damage that reverts a block to its old content.
     earlier_copy: DataFolderCopy | None
@@ -106,7 +108,8 @@ class DamageChooser(msgspec.Struct, frozen=True):
     def choose_flip_before_tail(self, request: DamageRequest) -> ChosenDamage | None:
         """Plans a bit flip in the first half of a large file. Returns None if all files are too small.
 
-        A flip near the end of a file would look like a write that a crash had interrupted.
+        The end of the file is avoided, because even a correct store may take a flip there for an unfinished write, and
+        drop the data.
         """
         if request.place > MAX_PLACE_BEFORE_TAIL:
             request = msgspec.structs.replace(request, place=round(request.place - MAX_PLACE_BEFORE_TAIL, 3))

@@ -41,9 +41,9 @@ def _unescape_mountinfo_field(field: bytes) -> str:
 def _find_in_data_folder(mounted_path: Path, source: str, data_folder: Path) -> str | None:
     """Returns the path of a mount's source relative to the data folder, or None if the source lies outside.
 
-    The kernel reports `source` relative to the root of its file system, which may be mounted anywhere on the host. So
-    only the end of `source` is reliable. For /a/b, the candidates are DATA, DATA/b and DATA/a/b, where DATA is the data
-    folder. The candidate with the same inode as the mount is the right one.
+    `source` may not be a valid host path, because the kernel reports it relative to the root of its file system. So
+    each suffix of `source` is tried inside the data folder, until one has the same inode as the mount. For the source
+    /a/b, the suffixes are ".", "b" and "a/b".
     """
     names = PurePosixPath(source).parts[1:]
     for start in reversed(range(len(names) + 1)):
@@ -80,8 +80,8 @@ class ContainerVolumes:
             existing_path = proc_path if Path(proc_path).exists() else str(Path(proc_path).parent)
             return self._translate(_read_container_path(existing_path)) is None
         except OSError:
-            # If in doubt, assume that the file is in a volume. Otherwise its syncs would be ignored, and a simulated
-            # power cut could discard data that the store has correctly synced.
+            # Only syncs of files in a volume are tracked. So if in doubt, assume that the file is in a volume.
+            # Otherwise a simulated power cut could discard data that the store has correctly synced.
             return False
 
     def _translate(self, path: PurePosixPath) -> PurePosixPath | None:

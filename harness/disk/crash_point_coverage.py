@@ -2,13 +2,13 @@
 
 A crash is described by three things:
 
-- The point is a system call and a file name pattern, such as `sync wal/*.wal`.
-- The method is the way to crash the node, such as killing it just before the call.
-- The phase is what the node is doing, such as restarting. A crash may be harmless in one phase and fatal in another.
+- Where it happens ("point"): a system call and a file name pattern, such as `sync wal/*.wal`.
+- How it happens ("method"): for example, the node is killed just before the call.
+- When it happens ("phase"): for example, during a restart. A crash may be harmless in one phase and fatal in another.
 
-There is time for only a few dozen crashes, so their order matters. Each possible crash gets a score, called its cost,
-and the crash with the lowest cost is tried first. A crash that is likely to expose a bug starts with a low cost. The
-cost rises each time that the crash is tried.
+There is time for only a few dozen crashes, so their order matters. Each possible crash gets penalty points, which the
+code calls its cost. The crash with the fewest points is tried first. A crash that is likely to expose a bug starts with
+few points, and gets more each time that it is tried.
 """
 
 from __future__ import annotations
@@ -44,11 +44,10 @@ KILLING_FAULT_KINDS = frozenset({"kill", "power"})
 WRITE_CALL = "write"
 CALL_KINDS = ("rename", "create", "unlink", "truncate", "allocate", "sync", WRITE_CALL)
 
-# The base cost of each way to crash a node, with one column for each system call in `CALL_KINDS`. Crashes with a lower
-# cost are tried first.
+# Ranks the ways to crash a node, with one column for each system call in `CALL_KINDS`. Low numbers are tried first.
 #
-# Renames, unlinks and creates have low costs, because a crash there can leave a change to several files half done. At a
-# sync, a power cut costs less than a kill, because a kill does not lose unsynced data.
+# Renames, unlinks and creates are tested early, because a crash there can leave a change to several files half done. At
+# a sync, a power cut is tried before a kill, because a kill does not lose unsynced data.
 METHOD_COSTS = {
     method: dict(zip(CALL_KINDS, costs, strict=True))
     for method, costs in {
@@ -60,60 +59,59 @@ METHOD_COSTS = {
         "error in": (1, 1, 2, 2, 1, 0, 0),
     }.items()
 }
-# Crashes with a low cost are tried first. This cost is added for system calls that simpler tests already cover. For
-# example, during a compaction, the compaction's own calls should be tested before an ordinary log sync.
+# Lowers the priority of crashing a node at a system call that simpler tests already cover. For example, during a
+# compaction, the compaction's own calls should be tested before an ordinary log sync.
 INHERITED_POINT_COST = 2
-# Crashes with a low cost are tried first. This cost postpones crashes at short-lived temporary files.
+# Lowers the priority of crashing a node while it creates or removes a short-lived temporary file.
 SCRATCH_FILE_COST = 3
-# Crashes with a low cost are tried first. This cost is added if the same system call was already tested with a
-# different kill or power cut. For example, a kill after a rename is postponed once a kill before it has been tested.
+# Lowers the priority of a system call at which a different kill or power cut has already been tested. For example, once
+# a node was killed just before a rename, killing it just after that rename can wait.
 OTHER_METHOD_TRIED_COST = 5
 # Lowers the priority of a crash each time that it is tried, so that untried crashes come first.
 REPEAT_COST = 12
-# Sharply lowers the priority of a crash each time that it exposes a bug. A violation spoils the rest of its run, so
-# triggering the same bug again and again would leave no time to find others.
+# If crashing a node at a system call exposes a bug, this large penalty makes the harness avoid that call. A violation
+# spoils the rest of its run, so hitting the same bug again and again would leave no time to find others.
 VIOLATION_COST = 4 * REPEAT_COST
-# This cost postpones crashes that would probably expose a known bug again. Suppose that crashing the leader at a rename
-# has exposed a bug. The cost is then added to the calls just before and after that rename, and to the same rename on a
-# follower.
+# This penalty makes the harness avoid crashes that would probably expose a known bug again. For example, suppose that
+# crashing the leader at a rename has exposed a bug. The penalty then applies to the system calls just before and after
+# that rename, and to the same rename on a follower.
 RELATED_VIOLATION_COST = REPEAT_COST
-# The harness may wait in vain to crash a node at a system call that never comes. Each such wait adds this cost to that
-# call, so that other calls are preferred. The added cost is removed as soon as a node makes the call.
+# The harness may wait to crash a node at a system call that never comes. Each such wait lowers the call's priority by
+# this amount. The priority is restored as soon as a node makes the call.
 MISS_COST = 6
-# The harness sometimes lets a serving node run on, to discover rare system calls at which to crash it. This discovery
-# is put off while a very promising crash remains to be tried, meaning one whose cost is at most this value.
+# A possible crash counts as very likely to find a bug if it has at most this many penalty points. Such crashes are
+# tested before the harness spends more time on discovering a serving node's rare system calls.
 PROMISING_COST = 2
-# While the harness is discovering which system calls a node makes, it avoids most crashes, because a crash hides all
-# later calls. Maintenance work such as a compaction is repeated after a crash, so nothing stays hidden there. This
-# table therefore allows more crashes during maintenance: all whose cost (lower is better) is at most the given value.
+# To discover a node's system calls, the harness must let the node run, so it allows only the top-priority crashes.
+# During maintenance, such as a compaction, it also allows crashes with up to this many penalty points. Maintenance is
+# repeated after a crash, so the remaining calls can still be discovered.
 EXPLORATION_COST_LIMITS = {NodePhase.MAINTENANCE: 1}
-# A node is crashed at the first suitable system call, which for a serving node is nearly always a log sync. To reach
-# rarer calls too, one in this many attempts lets the frequent calls pass.
+# A serving node syncs its log so often that nearly every crash would happen at a log sync. So about one in this many
+# crash attempts waits for a rarer system call instead.
 ATTEMPTS_PER_EXPLORATION = 4
-# The harness records a node's system calls whenever it tries to crash the node, for example during a restart. A call
-# counts as typical of restarts if it appears in at least this fraction of those recordings.
+# A system call counts as typical of a phase, such as a restart, if nodes make it often enough. With 1/4, the call must
+# have occurred in a quarter of the restarts that the harness has watched.
 TYPICAL_POINT_FRACTION = 1 / 4
 
-# These weights decide how often a node is crashed in each phase, such as restarting. A phase with twice the weight is
-# chosen half as often.
+# The relative intervals at which each phase, such as restarting, is chosen for a crash. A small number means often.
 #
 # - Catching up is chosen often, because rarely executed code has the most bugs.
-# - `QUORUM` (restarting while needed for a majority) is chosen even more often. This makes up for its single crash each
-#   time, compared with several during catch-up.
+# - `QUORUM` (restarting while needed for a majority) is chosen even more often. Each such test crashes the node only
+#   once, whereas a catch-up test crashes it several times.
 # - A plain restart is chosen rarely, because most crash faults crash the node again during its restart anyway.
 PHASE_WEIGHTS = {NodePhase.CATCH_UP: 0.7, NodePhase.QUORUM: 0.45, NodePhase.FOLLOWER: 3.0, NodePhase.RESTART: 3.0}
 DEFAULT_PHASE_WEIGHT = 1.5
 # Crashing a node in these phases takes long to set up. Before a node can catch up, it must miss many updates. Before a
 # node is needed for a quorum, other nodes must be taken down.
 SLOW_PHASES = frozenset({NodePhase.CATCH_UP, NodePhase.QUORUM})
-# Slow test set-ups, such as making a node fall behind, are mostly reserved for kills and power cuts. Stalls, I/O errors
-# and crashes at write(2) use them this many times less often.
+# The phases in `SLOW_PHASES` take long to set up, so they are mainly used for kills and power cuts. For blocked system
+# calls, I/O errors and crashes at write(2), the chance of choosing such a phase is divided by this factor.
 SLOW_PHASE_WEIGHT_FACTOR = 8
-# Once crashes have been tried at all system calls of an activity such as restarting, little is left to find there. The
-# activity is then chosen less often, by this factor.
+# Little is left to find in a phase, such as restarting, once each of its system calls has been tested with a crash. The
+# phase is then chosen less often, by this factor.
 EXHAUSTED_PHASE_WEIGHT_FACTOR = 2
-# A phase, such as restarting, may have nothing left to show but known bugs. Nodes are then crashed in that phase this
-# many times less often.
+# A phase, such as restarting, is chosen less often by this factor if every crash in it would probably just expose a
+# known bug again.
 FAILING_PHASE_WEIGHT_FACTOR = 8
 # The next crash goes to a phase, such as restarting, that has had few attempts so far. An attempt that fails to crash
 # the node is counted this many times, so that the harness moves on to other phases.
@@ -145,8 +143,7 @@ class CrashAttempt(msgspec.Struct, frozen=True, omit_defaults=True):
     late: bool = False
     # `follow_up` is True if the attempt was made while the node was recovering from another crash.
     follow_up: bool = False
-    # `failed` is True if this crash is suspected of causing a violation, because it belongs to the last fault before
-    # it.
+    # `failed` is True if the crash was part of the last fault before a violation, and so may have caused the violation.
     failed: bool = False
     # `role` is the role of the node, if the store has roles.
     role: str = ""
@@ -158,14 +155,14 @@ class DamagedFile(msgspec.Struct, frozen=True, omit_defaults=True):
     damage: str
     file: str
     role: str = ""
-    # `seen` lists all the kinds of file, such as `wal/*.wal`, from which the damaged file was chosen.
+    # `seen` lists the name patterns, such as `wal/*.wal`, of all files that the fault could have damaged.
     seen: tuple[str, ...] = ()
 
 
 class PointRecord(msgspec.Struct, omit_defaults=True):
-    """Holds the statistics of one file system call, such as how often nodes made it and were crashed at it.
+    """Counts how often nodes have made one file system call, and how often the harness has crashed them there.
 
-    There is a separate record for each activity of a node, such as restarting or leading.
+    Each phase of a node, such as restarting or leading, has its own counts.
     """
 
     # `tries` counts the crashes by method. For example, {"kill before": 2} means that a node was killed twice just
@@ -185,11 +182,11 @@ class PhaseRecord(msgspec.Struct):
     """Holds the crash statistics of all file system calls that nodes make in one phase, such as restarting."""
 
     attempt_count: int = msgspec.field(default=0, name="visits")
-    # `exploration_count` says how often a node was left to finish the phase, such as a restart, before any crash. Such
-    # attempts reveal all system calls of the phase.
+    # `exploration_count` counts the attempts in which the node was crashed later than planned, or not at all. The node
+    # then runs for longer, so the harness sees more of its system calls.
     exploration_count: int = msgspec.field(default=0, name="empty_visits")
-    # `selection_counts` says how often the phase, such as restarting, was chosen for a crash. It has one count for each
-    # type of fault, such as "kill" or "power". All faults at write(2) and similar calls share the key "write".
+    # `selection_counts` says how often this phase of a node, such as restarting, was chosen for a crash. The keys are
+    # fault types, such as "kill" or "power". Faults that target a write(2) or similar call all use the key "write".
     selection_counts: dict[str, int] = msgspec.field(default_factory=dict, name="turns")
     points: dict[str, PointRecord] = {}
 
@@ -281,7 +278,10 @@ class CoverageRecord(msgspec.Struct):
         counts[damaged_file.file] = counts.get(damaged_file.file, 0) + 1
 
     def summarize_damaged_files(self) -> dict[str, int]:
-        """Maps names such as `truncate wal/*.wal` to how often that damage was done, which may be never."""
+        """Returns how often each kind of file was damaged in each way, for example {"truncate wal/*.wal": 2}.
+
+        A count of 0 means that such files exist, but have not been damaged in this way yet.
+        """
         return {
             f"{damage} {kind} ({role})" if role else f"{damage} {kind}": count
             for role, record in {"": self, **self.roles}.items()
@@ -296,11 +296,11 @@ class CoverageRecord(msgspec.Struct):
                 record.violation_count = 0
 
     def violation_costs(self, phase: NodePhase) -> Counter[str]:
-        """Returns extra costs for system calls, which steer the next crashes away from bugs that are already known.
+        """Returns a penalty for each system call at which a crash would probably just expose a known bug again.
 
         Suppose that a crash at a rename during a restart has caused a violation. If `phase` is a restart, that rename
-        gets a large cost, and the calls just before and after it get a small one. In any other phase, only the rename
-        gets a cost, and it is small.
+        gets a large penalty, and the calls just before and after it get a small one. In any other phase, only the
+        rename gets a penalty, and it is small.
         """
         costs: Counter[str] = Counter()
         for failed_phase, phase_record in self.phases.items():
@@ -317,7 +317,7 @@ class CoverageRecord(msgspec.Struct):
 
 
 class CrashChoice(msgspec.Struct, frozen=True):
-    """The plan for a node's next crash: a set of file system calls, each with a way to crash the node.
+    """The plan for a node's next crash: a set of file system calls, each with an action such as "kill before".
 
     The node is crashed as soon as it makes one of these calls.
     """
@@ -326,14 +326,15 @@ class CrashChoice(msgspec.Struct, frozen=True):
     # `methods` says how to crash the node at each system call. For example, {"sync wal/*.wal": "kill before"} kills the
     # node just before it syncs its log. A key without a path, such as "sync", is the default for all other files.
     methods: dict[str, str]
-    # `avoid` lists system calls at which the node is not crashed, even if they match a key such as "sync" in `methods`.
+    # `avoid` lists exceptions to the plan. For example, it can spare `sync wal/*.wal` when any other sync crashes the
+    # node.
     avoid: frozenset[str] = frozenset()
-    # `wanted` lists the system calls that are expected to trigger the crash. If the node makes none of them, the
-    # harness is less likely to wait for them again.
+    # `wanted` lists the system calls that are expected to trigger the crash. If the node makes none of them, the wait
+    # was wasted, so these calls get a lower priority in later crashes.
     wanted: tuple[str, ...] = ()
 
     def method_at(self, point: str) -> str | None:
-        """Returns the crash method for a system call, or None if the node should not crash there.
+        """Returns the planned action at a system call, or None if the node should keep running.
 
         For example, "kill before" means that the node is killed just before the call runs.
         """
@@ -359,8 +360,8 @@ class CrashCoverage:
         self.attempts: list[CrashAttempt] = []
         self._record_of_all_roles = CoverageRecord()
         self.role = ""
-        # The known system calls that probably never occur in this run, for each node role and activity. They may be
-        # known from earlier runs that used other store settings.
+        # Earlier runs may have seen system calls that never occur in this run, for example because of other store
+        # settings. This dict lists the calls that probably will not occur, by kind of node and by phase.
         self._unreachable_points: dict[tuple[str, NodePhase], set[str]] = defaultdict(set)
         self._lock = threading.Lock()
 
@@ -369,7 +370,7 @@ class CrashCoverage:
         self._record_of_all_roles = earlier_runs
 
     def for_role(self, role: str) -> CrashCoverage:
-        """Returns a view that shares all state with this object, but chooses and records the crashes of one role."""
+        """Returns a view for one kind of node, such as "db". The view shares all state with this object."""
         view = copy.copy(self)
         view.role = role
         return view
@@ -404,12 +405,12 @@ class CrashCoverage:
     def choose_next_crash(
         self, phases: Sequence[NodePhase], methods: Sequence[str], *, writes: bool = False
     ) -> CrashChoice:
-        """Chooses when and at which file system calls to crash a node next.
+        """Returns a plan that says when, and at which file system calls, to crash a node next.
 
-        First, one of `phases` is picked, such as restarting or leading. The phases take turns, some more often than
-        others. Then system calls of that phase are picked, preferably untested ones that are likely to expose a bug.
+        The crash happens in one of `phases`, such as restarting or leading, chosen by weighted round robin. Within that
+        phase, the plan prefers untested system calls that are likely to expose a bug.
 
-        With `writes`, the crash happens at write(2) or a similar call. Without `writes`, such calls are never chosen.
+        If `writes` is True, only write(2) and similar calls are chosen. Otherwise they are never chosen.
         """
         call_kinds = [call for call in CALL_KINDS if (call == WRITE_CALL) == writes]
         fault_kind = WRITE_CALL if writes else parse_fault_kind_from_crash_method(methods[0])
@@ -428,8 +429,8 @@ class CrashCoverage:
             extra_costs[point] += INHERITED_POINT_COST
         for point in self._phase_record(phase).scratch_file_points.intersection(candidates):
             extra_costs[point] += SCRATCH_FILE_COST
-        # The node may use a file that no run has seen yet. To allow a crash there, wildcard entries are rated too, such
-        # as "sync" for a sync of any unknown file.
+        # The candidates also include bare call names without a path, such as "sync". These allow a crash when the node
+        # uses a file that no run has seen yet.
         cheapest = {
             point: _find_cheapest_method(point, known_points.get(point), methods, extra_costs[point])
             for point in (*candidates, *call_kinds)
@@ -448,9 +449,10 @@ class CrashCoverage:
         return CrashChoice(phase, chosen_methods, frozenset(candidates) - chosen_methods.keys(), wanted_points)
 
     def _weighted_selection_count(self, phase: NodePhase, fault_kind: str) -> float:
-        """Returns how often a phase, such as restarting, has been chosen for a crash, multiplied by a weight.
+        """Returns a score for a phase, such as restarting. The phase with the lowest score gets the next crash.
 
-        The next crash happens in the phase with the lowest result. So a phase with a high weight is chosen less often.
+        The score grows each time that the phase is chosen, so the phases take turns. It grows faster for less useful
+        phases.
         """
         record = self._phase_record(phase)
         weight = PHASE_WEIGHTS.get(phase, DEFAULT_PHASE_WEIGHT)
@@ -466,12 +468,13 @@ class CrashCoverage:
         return (record.selection_counts.get(fault_kind, 0) + 0.5) * weight
 
     def _should_explore_phase(self, phase: NodePhase, cheapest_known_cost: int) -> bool:
-        """Returns whether to let the node run past its known system calls, in order to discover new ones.
+        """Returns whether the next attempt should mostly let the node run, to discover more of its system calls.
 
-        A crash hides all later calls. So a node must first get through each phase, such as a restart, without a crash.
+        The harness cannot see the calls that would have followed a crash. So it returns True until a node has once run
+        through the phase, such as a restart, without an early crash.
 
-        A serving node is also left running from time to time after that. Otherwise it would always crash at a frequent
-        log sync, and never get as far as a compaction.
+        For a serving node, the discovery is repeated regularly. Otherwise the node would always crash at a frequent log
+        sync, and never get as far as a compaction.
         """
         record = self._phase_record(phase)
         if not record.exploration_count:
@@ -483,23 +486,22 @@ class CrashCoverage:
         return self._record.phases.get(phase) or PhaseRecord()
 
     def _find_inherited_points(self, phase: NodePhase) -> set[str]:
-        """Returns the routine file system calls that a node also makes outside the given activity (`phase`).
+        """Returns the file system calls that get a low priority in `phase`, because another phase already tests them.
 
-        Crashes at these calls get a lower priority. For example, a node keeps syncing its log during a compaction. That
-        sync is already tested by crashing a node that only serves clients, so the compaction's own calls should come
-        first.
+        For example, a node keeps syncing its log during a compaction. That sync is already tested while the node only
+        serves clients. So during a compaction, the compaction's own calls should be tested first.
         """
         if phase in SERVING_PHASES or phase == NodePhase.FIRST_START:
             return set()
         typical_points = {point for serving in SERVING_PHASES for point in self._phase_record(serving).typical_points}
         if phase == NodePhase.CATCH_UP:
-            # A node restarts before it catches up, and plain restarts already test the system calls of that restart. So
-            # those calls are returned. Log syncs and other calls of a serving node are not returned: they store the
-            # missed updates, and so are worth a crash here.
+            # Catching up begins with a restart. Plain restarts already test those system calls, so they get a low
+            # priority here. Log syncs and other calls of a serving node keep their priority, because they now store the
+            # updates that the node has missed.
             typical_points = self._phase_record(NodePhase.RESTART).typical_points - typical_points
         known_points = self._phase_record(phase).points
-        # A common call is still worth a crash if it directly follows a call that is specific to this phase. For
-        # example, a sync right after a compaction's rename is part of the compaction. Such calls are not returned.
+        # A routine call keeps its priority if it directly follows a call that is specific to this phase. For example, a
+        # sync right after a compaction's rename is part of the compaction, and is worth testing.
         specific_points = known_points.keys() - typical_points
         return {
             point
@@ -545,7 +547,8 @@ class PointSummary(msgspec.Struct, frozen=True):
 def summarize_crash_points(record: CoverageRecord, attempts: Iterable[CrashAttempt]) -> list[PointSummary]:
     """Lists all known file system calls of the store, each with the number of crashes at that call.
 
-    `record` holds the crashes of all runs, including the current run. `attempts` holds only those of the current run.
+    The counts for the current run come from `attempts`. The totals for all runs, including the current one, come from
+    `record`.
     """
     tries_in_run = Counter((attempt.role, attempt.phase, attempt.fired_at) for attempt in attempts)
     return [

@@ -1,8 +1,7 @@
 """Defines how faults control the disks of real nodes: slow or failing syncs, power cuts, and crashes at exact calls.
 
-A crash point is a kind of file system call together with a path pattern, such as `sync wal/*.wal`
-(`name_crash_points.py`). A trap works like a breakpoint: it fires, and stops the node, when the node reaches a chosen
-crash point.
+To crash a node at an exact call, a fault sets a breakpoint, which the code calls a trap. The trap stops the node at a
+chosen "crash point": a kind of file system call and a path pattern, such as `sync wal/*.wal` (`name_crash_points.py`).
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ class TrapMode(enum.StrEnum):
 
     # The chosen system call is blocked before it runs. All later calls on the node's files are blocked too.
     BEFORE = "before"
-    # With `AFTER`, the call completes, and the process is then stopped so that it can be killed at that spot.
+    # The chosen system call completes. The process is then stopped, so that it can be killed at that spot.
     AFTER = "after"
     FAIL = "fail"  # The call returns an error.
 
@@ -70,10 +69,10 @@ class TrapSpec(msgspec.Struct, frozen=True):
 
 
 def crash_point_matches_glob(point: str, pattern: str) -> bool:
-    """Returns whether a file system call matches a pattern, which consists of a call name and a path glob.
+    """Returns whether a recorded file system call matches a pattern, which consists of a call name and a path glob.
 
-    For example, the call `sync member/wal/*-*.wal` matches the pattern `sync wal/*.wal`. The call's own path contains
-    `*` because numbers in file names are recorded that way.
+    The glob has to match only the end of the path. For example, `sync member/wal/*-*.wal` matches the pattern `sync
+    wal/*.wal`. (In recorded calls, the numbers in file names are replaced by `*`.)
     """
     kind, _, path = point.partition(" ")
     wanted_kind, _, glob = pattern.partition(" ")
@@ -91,8 +90,8 @@ class TrapState(msgspec.Struct, frozen=True):
     seen: tuple[str, ...]
     # `repeats` counts the file system calls that the node has made since it last made a new kind of call.
     repeats: int = 0
-    # `has_stopped` is True once the node has completed the chosen system call and its process has stopped. This applies
-    # only to `TrapMode.AFTER`.
+    # `has_stopped` is used when a breakpoint stops the node just after a system call (`TrapMode.AFTER`). It becomes
+    # True once that call has completed and the process has stopped.
     has_stopped: bool = False
 
 
@@ -123,8 +122,8 @@ class Disks(Protocol):
     def prepare_power_cut(self, node: str) -> None:
         """Makes sure that the next simulated power cut will know exactly which data was synced.
 
-        Until then, a file is copied at every one of its syncs. This slows the node down, so at other times a frequently
-        synced file is copied only now and then.
+        A power cut is simulated by restoring a backup of each file. From this call until the power cut, the backup is
+        updated at every sync. That slows the node down, so at other times some of these updates are skipped.
         """
         ...
 

@@ -23,7 +23,7 @@ CONTEXT_BYTES = 32
 
 
 class DamageKind(enum.StrEnum):
-    """Says how a file is damaged. The values are the kinds of the fault `rot`."""
+    """Says how a file is damaged. The values are the names by which the user selects a kind of bit rot fault."""
 
     BIT_FLIP = "rot"
     TRUNCATION = "truncate"
@@ -146,7 +146,8 @@ def _iter_blocks_with_data(path: Path) -> Iterator[tuple[int, bytes]]:
     later copied.
     """
     with path.open("rb", buffering=0) as file:
-        # Read-ahead is turned off, because holes that it loads into the page cache would later look like data.
+        # Read-ahead is turned off, because it could load the holes of a sparse file into the page cache. SEEK_DATA
+        # would then report those holes as data.
         os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_RANDOM)
         for offset in iter_data_block_offsets(file.fileno(), 0, os.fstat(file.fileno()).st_size):
             block = os.pread(file.fileno(), BLOCK_BYTES, offset)

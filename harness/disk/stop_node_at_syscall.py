@@ -33,8 +33,8 @@ class CrashTrap:
         self._seen_points: dict[str, None] = {}  # This dict serves as an ordered set.
         self._calls_since_new_point = 0
         self._fired_at: str | None = None
-        # The seccomp listener on which the node was stopped. Only calls from this listener are blocked. Each start of
-        # the node has a new listener, so a restarted node runs normally.
+        # The seccomp listener that reported the call at which the node was stopped. Only calls from this listener are
+        # blocked. A restarted node has a new listener, so it runs normally.
         self._fired_listener: SeccompListener | None = None
         self._stopping_thread_id: int | None = None
         self._blocked_calls: list[tuple[SeccompListener, SystemCall]] = []

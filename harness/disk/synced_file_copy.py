@@ -1,8 +1,10 @@
 """Keeps a copy of one file as of its last sync, and decides which unsynced changes survive a power cut.
 
-The store has to wait while the file is copied. So if the file is synced very often, some syncs skip the copy, and the
-file is copied later. That later copy may include data that was never synced. This is harmless, because a real disk may
-also save data without a sync. Skipping a copy never makes a correct store lose data.
+The store has to wait while the file is copied. So if the file is synced very often, the copy is postponed, at the
+latest until the power cut. Synced data is therefore never lost.
+
+A postponed copy may also include data that was never synced. This is harmless, because a real disk may save data
+without a sync too.
 """
 
 from __future__ import annotations
@@ -22,14 +24,14 @@ from splitbrain.harness.disk.sparse_files import (
     open_or_create_file,
 )
 
-# To simulate power cuts, a backup copy of a file is made when the store syncs it. The store has to wait meanwhile, so
-# these copies may take at most this fraction of the time.
+# To simulate power cuts, a file is backed up when the store syncs it, and the store has to wait meanwhile. The backups
+# of a file are limited to this fraction of the wall-clock time.
 MAX_COPY_TIME_FRACTION = 0.01
 # A file is copied when it is synced, so that a power cut can be simulated later. This is the minimum average interval
 # between two copies of the same file.
 MIN_COPY_INTERVAL_SECONDS = 0.25
-# The rate limit on copying a synced file allows short bursts. A file can save up this many seconds of unused allowance,
-# so an occasional sync is copied at once.
+# Backups of a synced file are rate limited by a token bucket, which holds this many seconds of credit. A file that is
+# rarely synced can therefore be backed up at once.
 COPY_BURST_SECONDS = 2.0
 # If a file is synced nonstop, its backup is postponed until there has been no sync for this long. An earlier backup
 # would be out of date right away.
@@ -57,8 +59,7 @@ class DurableFile:
 
         If the file is synced very often, the copy is postponed unless `copy_now` is true.
         """
-        # First note that the file needs to be copied. If the copy fails now, it will be retried before the next power
-        # cut.
+        # The flag is set before copying, so that a failed copy is retried before the next power cut.
         self.has_deferred_sync = True
         if copy_now or not self.try_defer_sync():
             self.update_copy()
@@ -76,7 +77,7 @@ class DurableFile:
         return True
 
     def update_copy(self) -> None:
-        """Makes the current content of the file durable. Raises `OSError`."""
+        """Saves a copy of the file, so that its current content survives a simulated power cut. Raises `OSError`."""
         start_time = time.monotonic()
         copy_sparse_file(self.fd, self.copy_path)
         self.has_deferred_sync = False
@@ -100,8 +101,9 @@ class DurableFile:
             if current_size > synced_size:
                 lost_blocks += self._copy_surviving_appends(copy_fd, synced_size, current_size, rng)
             elif current_size < synced_size:
-                # The file was truncated after its last sync. If there has been a synchronous write since that sync, the
-                # truncation survives the power cut. Otherwise it survives only by chance.
+                # The file was truncated after its last sync, and the truncation may or may not survive the power cut.
+                # If the file also had a synchronous write, the truncation is kept, because that write may have
+                # committed the new size.
                 if self.sync_written_blocks or _does_change_survive(rng):
                     os.ftruncate(copy_fd, current_size)
                 else:

@@ -117,7 +117,10 @@ class DiskDaemonClient:
         return folder
 
     def _accept_launchers(self, server: socket.socket, node: str, data_folder: Path) -> None:
-        """Accepts a connection from the node's container each time that it starts, until `close` is called."""
+        """Sets up the interception of system calls at each start of the node's container, until `close` is called.
+
+        The container connects to `server` when it starts, in order to receive its seccomp filter.
+        """
         with suppress(OSError, HostError):
             while True:
                 launcher_socket, _ = server.accept()

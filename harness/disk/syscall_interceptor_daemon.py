@@ -122,7 +122,7 @@ class NodeDisk:
         listener.close()
 
     def _handle_untrapped_call(self, listener: SeccompListener, call: SystemCall) -> None:
-        """Handles a system call at which the node is not being stopped. A disk fault may still delay or fail a sync."""
+        """Handles a system call that does not trigger a crash or a pause. A fault may still delay or fail a sync."""
         if self._try_fsync_fast_path(call):
             listener.continue_call(call)
             return
@@ -144,10 +144,10 @@ class NodeDisk:
             self._record_and_continue_sync(sync)
 
     def _try_fsync_fast_path(self, call: SystemCall) -> bool:
-        """Quickly handles the most common case: an fsync of a file that is synced very often.
+        """Quickly handles an fsync of a file that is synced very often. Returns False if the shortcut does not apply.
 
-        The sync is counted, but saving the file's content for a simulated power cut is postponed. Returns False if this
-        shortcut does not apply.
+        Normally a synced file is backed up, so that a simulated power cut can restore it. The shortcut only counts the
+        sync, and leaves the backup to a later sync or to the power cut.
         """
         if call.name not in FSYNC_SYSCALLS or self._sync_faults:
             return False
@@ -204,16 +204,16 @@ class NodeDisk:
         continued_at = time.monotonic()
         sync.listener.continue_call(sync.call)
         for effect in effects_on_new_files:
-            # The node is creating a file with O_DSYNC, so the harness must find that file and mark its writes as
-            # durable. If the file is not found, the node has probably renamed it already. To be safe, the writes to all
-            # new files are then marked as durable.
+            # The node is creating a file with O_DSYNC, so a power cut must not discard any write to that file. If the
+            # file cannot be found, the node has probably renamed it already. Its new name is unknown, so all new files
+            # are then protected in the same way.
             if not self._record_effect_after_creation(effect):
                 self._durable_state.assume_sync_writes_for_new_files(continued_at)
 
     def _record_effect_after_creation(self, effect: SyncEffect) -> bool:
-        """Waits until an open() with O_DSYNC has created its file, and then marks all writes to the file as durable.
+        """Waits until an open() with O_DSYNC has created its file, and then protects the file from power cuts.
 
-        Returns False if the file does not appear in time.
+        All past and future writes to the file count as durable. Returns False if the file does not appear in time.
         """
         deadline = time.monotonic() + FILE_CREATION_TIMEOUT_SECONDS
         while not self._try_record_effect(effect):
@@ -223,9 +223,10 @@ class NodeDisk:
         return True
 
     def _try_record_effect(self, effect: SyncEffect) -> bool:
-        """Records the data that a system call makes durable.
+        """Records the data that a system call makes durable, and returns whether that work is finished.
 
-        Returns False if the call enables or performs synchronous writes to a file that does not exist yet.
+        Returns False if the file for a synchronous write does not exist yet. The caller can then try again, for example
+        after open(O_DSYNC) has created the file.
         """
         try:
             if effect.path is None:
@@ -235,8 +236,8 @@ class NodeDisk:
             else:
                 self._durable_state.record_sync(effect.path)
         except (FileNotFoundError, ProcessLookupError):
-            # A sync of a missing file makes nothing durable, so it counts as recorded. But open(O_DSYNC) may be about
-            # to create the file, and must be recorded once the file exists.
+            # The file does not exist. For an fsync, there is then nothing to do. But open(O_DSYNC) may be about to
+            # create the file, so in that case False tells the caller to try again.
             return not effect.is_sync_write
         except OSError as error:
             self._tracking_error = f"the synced data could not be copied: {error}"

@@ -1,11 +1,13 @@
 """Tracks which data in a data folder is durable, and rolls the folder back to that state at a simulated power cut.
 
 Synced data always survives, because a second folder holds a copy of each file as of its last sync
-(`synced_file_copy.py`). Some unsynced data may survive too: a prefix of what was appended, and any overwritten block.
+(`synced_file_copy.py`). Some unsynced data may survive too: a prefix of the appended data, and a random subset of the
+overwritten blocks.
 
-By default, file names behave as on ext4 and XFS, whose journal keeps changes in order. A sync of any file makes all
-earlier creations, renames and removals durable. The journal can also be written without a sync, so a new file may
-survive without its content.
+By default, file names behave as on ext4 and XFS, whose journal keeps changes in order:
+
+- A sync of any file makes all earlier creations, renames and removals durable.
+- These changes may also survive without a sync. A new file can therefore keep its name, but lose its content.
 
 With `strict_names`, the POSIX rule applies instead: only a sync of a directory makes the names in it durable
 (`durable_directory_entries.py`).
@@ -93,7 +95,8 @@ class DurableState:
     def prepare_power_cut(self) -> None:
         """Makes sure that a simulated power cut will know exactly which data was synced.
 
-        From now on, a backup copy of a file is saved at each of its syncs. Backups that were postponed are made now.
+        Normally, a file is not backed up at every sync, to save time. This method makes the missing backups, and from
+        now on a backup is made at every sync.
         """
         if not self.is_tracking:
             self.start_tracking()
@@ -104,7 +107,7 @@ class DurableState:
                 file.update_copy()
 
     def cancel_power_cut(self) -> None:
-        """Undoes `prepare_power_cut`, so that a frequently synced file is again copied only now and then."""
+        """Undoes `prepare_power_cut`, which made every sync save a backup of its file. Those backups slow the node."""
         self._is_power_cut_expected = False
 
     def try_defer_sync(self, inode: Inode) -> bool:
@@ -119,7 +122,8 @@ class DurableState:
     def record_deferred_names(self) -> None:
         """Marks all current file names as durable, if the harness postponed this work when it saw an fsync.
 
-        A file that was created or renamed since that fsync then counts as durable too.
+        The names as of that fsync were not saved, so the current names are used. A file that was created or renamed
+        since the fsync therefore counts as durable too.
         """
         if self._has_deferred_names:
             self._update_journaled_names()
@@ -172,9 +176,9 @@ class DurableState:
     def assume_sync_writes_for_new_files(self, since_time: float) -> None:
         """Treats every write to a recently created file as durable, so that a power cut cannot wrongly discard it.
 
-        This is the fallback when the store creates a file with O_DSYNC, and renames the file before the harness has
-        found it. The new name is unknown, so all files discovered since `since_time` (from `time.monotonic`) are
-        treated this way.
+        This is needed if the store creates a file with O_DSYNC and renames it at once, so that the harness cannot tell
+        which file it is. "Recently" means that the harness first saw the file at or after `since_time`, a
+        `time.monotonic` value.
         """
         self._update_journaled_names()
         for file in self._files.values():
@@ -197,7 +201,7 @@ class DurableState:
         self._drop_removed_files()
 
     def _update_journaled_names(self) -> None:
-        """Makes all creations, renames and removals so far durable, like a journal commit in ext4.
+        """Marks the current file names as durable, like a journal commit in ext4.
 
         Files that have appeared since the last call are tracked from now on.
         """
@@ -297,8 +301,8 @@ class DurableState:
     def _choose_journaled_names(self, rng: Random | None) -> FileTree:
         """Returns the directory tree that survives a power cut on a journaling file system such as ext4.
 
-        The result is either the whole tree as of the last sync or the whole current tree, because a journal keeps
-        creations, renames and removals in order.
+        A journal keeps creations, renames and removals in order, so a random subset of them would be unrealistic. This
+        method keeps either all of the changes since the last sync, or none.
         """
         # On ext4, a synchronous write may commit the journal, which makes all current file names durable.
         has_sync_writes = any(

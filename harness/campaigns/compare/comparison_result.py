@@ -150,10 +150,11 @@ def estimate_metric_ratios_between_builds(pairs: PairedRuns) -> dict[str, Ratio]
     is_real_cluster = any(run.record.cluster != "sim" for _, run in pairs.runs)
     ratios = {}
     for key in METRIC_KEYS:
-        # Each confidence interval has a small chance of being wrong, and these chances must add up to at most `ALPHA`.
-        # So median latency gets 1/3 of `ALPHA`, and all other metrics together get 1/2. The remaining 1/6 is a safety
-        # margin. It is needed because a comparison stops sooner if its runs happen to agree, which makes the intervals
-        # too narrow.
+        # `ALPHA` is the allowed chance that any confidence interval is wrong, and is split among the metrics. Median
+        # latency matters most and gets 1/3 of it. The other metrics share 1/2.
+        #
+        # The remaining 1/6 is a safety margin. A comparison can stop early when its runs agree by luck, and its
+        # intervals are then slightly too narrow.
         alpha = ALPHA / 3 if key == PRIMARY_METRIC else ALPHA / 2 / (len(METRIC_KEYS) - 1)
         is_timing = key not in {"availability", "written"}
         min_spread = MIN_REAL_CLUSTER_SPREAD if is_real_cluster and is_timing else 0.0
@@ -195,8 +196,8 @@ def check_performance_limits(
         if not any(value > 0 for value in values_a | values_b):
             continue
         if {0} in (values_a, values_b):
-            # One build measured zero in every run, so the ratio between the builds is meaningless. The user's limit
-            # then counts as exceeded only if the tested build (B) is the worse of the two.
+            # This metric was zero in every run of one build, so the ratio between the builds is meaningless. Instead,
+            # the tested build (B) fails the user's limit on this metric if it is worse than the baseline at all.
             is_b_better = (values_a == {0}) == metric.more_is_better
             statuses[metric.name] = LimitStatus.KEPT if is_b_better else LimitStatus.EXCEEDED
         else:

@@ -75,11 +75,11 @@ def compute_run_performance_metrics(record: RunResult, plan: Plan) -> RunMetrics
 def _measure_speed(completed: pd.DataFrame, run_end_ns: float, folder: Path, plan: Plan) -> dict[str, float]:
     """Returns a run's throughput, latencies and resource use, based on the operations that got a response.
 
-    A run on real nodes usually starts with a period without faults, and only that period is measured. Its first part
-    gives the latencies, and the rest gives the throughput. Other runs, such as simulated ones, are measured as a whole.
+    A run on real nodes usually starts with a period without faults, and only that period is measured. During it, the
+    two compared builds take turns to receive load, so that noise from the machine affects both alike. The first part of
+    the period gives the latencies, and the rest gives the throughput.
 
-    In that period, the two compared builds take turns to receive load, so that noise from the machine affects both
-    alike.
+    Other runs, such as simulated ones, are measured as a whole.
     """
     start_ns, end_ns = (WARM_UP_NS, float(plan.baseline_ns)) if plan.side else (0.0, run_end_ns)
     measured = completed[completed["start"].between(start_ns, end_ns)]

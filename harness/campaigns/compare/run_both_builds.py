@@ -64,8 +64,8 @@ MIN_OPERATIONS_PER_TURN = 4
 class ComparisonSpec(msgspec.Struct, frozen=True):
     """The settings of a comparison of build B with build A."""
 
-    # The settings of each run. If `plan.rate` is 0, the rate is a quarter of the build's measured throughput. If
-    # `plan.seconds` is 0, a duration is chosen that suits the store.
+    # The settings of each run. If `plan.rate` is 0, clients send requests at a quarter of the build's measured
+    # throughput. If `plan.seconds` is 0, a duration is chosen that suits the store.
     plan: Plan
     a: str
     b: str
@@ -174,10 +174,11 @@ def should_alternate_load_between_builds(plan: Plan) -> bool:
 
 
 def choose_load_time_slice_ms(pairs: PairedRuns) -> int:
-    """Chooses how many milliseconds each build receives load before it is the other build's turn.
+    """Returns the length of a turn in milliseconds, for two builds that take turns to receive load.
 
-    Short turns are best at spreading the machine's noise evenly over both builds. But an operation that outlasts its
-    turn disturbs the other build. So the result is the shortest turn that is several times the median latency so far.
+    Short turns spread the machine's noise evenly over both builds. But an operation that outlasts its turn disturbs the
+    other build. So the result is the smallest value in `COMPARISON_TURNS_MS` that has room for several operations of
+    median latency. If no value is large enough, the largest is used.
     """
     latency_ms = pd.Series([run.metrics["p50"] for _, run in pairs.runs], dtype=float).median()
     for turn_ms in COMPARISON_TURNS_MS:
@@ -195,8 +196,8 @@ def _run_both_builds(plan: Plan, spec: ComparisonSpec, runner: PlanRunner) -> li
     pool = LocalProcessPool(job_runner=partial(run_job, runner=runner))
     for index, (side, build) in enumerate(zip(COMPARISON_SIDES, (spec.a, spec.b), strict=True)):
         side_plan = _make_plan_for_side(replace(plan, build=build), side)
-        # `is_rerun=True` is set only for its side effect: it stops the job from simulating a failing seed several more
-        # times. Campaigns use those extra simulations to group similar failures, but a comparison does not need them.
+        # A job normally simulates a failing seed several more times, to help group similar failures. A comparison does
+        # not need those extra simulations, and `is_rerun=True` turns them off.
         pool.submit_job(Job(index, 0, side_plan, (plan.seed,), is_rerun=True))
     records: dict[int, RunResult] = {}
     while pool.count_active_jobs():

@@ -49,7 +49,7 @@ class WorkerPool(Protocol):
     """Runs jobs in the background."""
 
     def lacks_cluster(self, _cluster: str) -> bool:
-        """Returns True if jobs for this type of cluster must wait, because none of the current workers supports it."""
+        """Returns True if no current worker can run this type of cluster, such as Docker. Jobs of that type wait."""
         return False
 
     def has_capacity_for(self, job: Job, /) -> bool:

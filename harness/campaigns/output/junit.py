@@ -1,8 +1,10 @@
 """Renders the results of a campaign (a matrix of test runs) as JUnit XML, which most CI servers can display.
 
-Normally each run is one test case, with its seed in the name. But CI servers track a test by its name, so a changing
-seed would look like a new test every time. If the seeds change, all runs with the same settings therefore form one test
-case. Seeds that are simulated in batches are combined in the same way.
+Normally each run is one test case, with its seed in the name.
+
+Some tests get new seeds in every campaign. CI servers track a test by its name, so each new seed would look like a new
+test. To avoid that, all runs of such a test form a single test case. Seeds that are simulated in batches are combined
+in the same way.
 """
 
 from __future__ import annotations
