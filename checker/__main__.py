@@ -153,8 +153,8 @@ def _follow_and_check(args: argparse.Namespace, init: Any, model_options: dict[s
     options = FollowOptions(path, model, args.workload, args.idle, args.parent, args.allow_torn_tail)
     verdict = follow_file(options, budget)
     if args.parent is not None:
-        # Splitbrain's test harness passes `--parent`, and always names the model. The second check below only corrects
-        # wrong guesses, such as a guessed model, so the harness does not need it.
+        # Skip checking the finished file a second time. That check only corrects wrong guesses, such as a guessed
+        # model. Splitbrain's test harness, which is the caller that passes `--parent`, always names the model.
         return verdict
     return recheck_whole_file(path, verdict, model, args.workload, budget)
 

@@ -118,10 +118,10 @@ def read_resident_set_bytes() -> int:
 class BudgetMeter:
     """Counts the time, steps and memory that a check uses, and raises `OutOfBudgetError` when a limit is reached.
 
-    A meter may cover only a part of its `parent`'s budget. Its steps then count against the parent too.
+    To limit one part of a check, create a meter with a `parent`. Its steps count against both meters.
 
-    `progress` tells how far into the history the current algorithm has got. `furthest_progress` is the maximum over all
-    algorithms. `on_progress` is called periodically during the work.
+    A check may try several algorithms. `progress` says how far into the history the running one has got, and
+    `furthest_progress` is the best that any has reached. `on_progress` is called periodically.
     """
 
     def __init__(self, budget: Budget, name: str = "the budget", parent: BudgetMeter | None = None) -> None:
@@ -173,7 +173,7 @@ class BudgetMeter:
             self._next_check_step = self.steps + self._stride
 
     def iter_with_budget(self, items: Iterable[_Item]) -> Iterator[_Item]:
-        """Yields the items, and periodically raises `OutOfBudgetError` if the time or memory limit is exceeded."""
+        """Yields the items. Raises `OutOfBudgetError` if the time or memory limit is exceeded during the loop."""
         stride = next_check = 1
         for index, item in enumerate(items):
             if index >= next_check:
@@ -182,7 +182,10 @@ class BudgetMeter:
             yield item
 
     def _check_and_adapt_stride(self, stride: int) -> int:
-        """Checks the limits after `stride` steps, and returns the number of steps until the next check."""
+        """Checks the time and memory limits, and returns how many search steps to run before checking again.
+
+        `stride` is the previous number of steps. It is lowered if those steps were slow, and raised if they were fast.
+        """
         previous_check_time = self._last_check_time
         self.check_limits()
         interval = self._last_check_time - previous_check_time

@@ -206,8 +206,9 @@ class _InterpretationSearch:
         """
         attempts: dict[int, _InterpretationVerdict] = {}
         undecided = list(range(len(interpretations)))
-        # Try each possible meaning of the history's results in two rounds. The first round allows little time, because
-        # a wrong meaning usually fails at once. In the second round, the undecided meanings share the remaining time.
+        # An ambiguous history has several interpretations, which are checked in two rounds. The first round is short,
+        # because a wrong interpretation usually fails at once. Those that still have no verdict share the remaining
+        # time in the second round.
         for is_final_round in (False, True):
             for position, index in enumerate(undecided):
                 shares = len(undecided) - position
@@ -230,18 +231,18 @@ class _InterpretationSearch:
         return self._meter.make_sub_meter(seconds=seconds and seconds / shares, steps=steps and steps // shares)
 
     def _pick_most_plausible_attempt(self, attempts: Sequence[_InterpretationVerdict]) -> _InterpretationVerdict:
-        """Chooses which violation to report when the history is invalid under several interpretations.
+        """Chooses which violation to report if an ambiguous history is invalid however it is interpreted.
 
-        The interpretation that fits the history for longest is most likely the intended one, so the latest violation
-        wins.
+        For example, an add could return the counter's old value or its new value. A wrong interpretation tends to fail
+        early, so the violation that comes latest in the history is chosen.
         """
         for attempt in attempts:
             attempt.explain(self._meter)
         furthest = max(attempts, key=_InterpretationVerdict.violation_position)
         if furthest.interpretation.is_fallback:
-            # This violation was found with a lenient rule, such as "a cas may fail for any reason". A check with other
-            # rules may have failed on one of the same operations. Prefer that check's violation: it shows the same
-            # problem, but may come earlier and be simpler to explain.
+            # The latest violation was found under a lenient assumption, such as "a cas may fail for any reason". If
+            # another attempt failed on one of the same operations, report that attempt instead. It shows the same
+            # problem, and may be earlier and simpler to explain.
             for attempt in attempts:
                 if furthest.has_in_core(attempt.verdict.first_impossible):
                     return attempt
@@ -275,8 +276,8 @@ class _InterpretationSearch:
         cached, because the same copy is needed again for each meaning that is tried.
         """
         if id(relaxed) not in self._relaxed_attempts:
-            # A history without its update results or version numbers allows more orders, so checking it can be slow.
-            # Use only part of the time, so that enough is left to check the complete history.
+            # This preliminary check ignores ambiguous data, such as version numbers. It therefore has more orders to
+            # try, and can be slow. Give it only part of the time limit, so that enough is left for the main check.
             self._relaxed_attempts[id(relaxed)] = self._check_interpretation(
                 relaxed, self._make_budget_share(_RELAXED_SHARES)
             )
@@ -288,8 +289,8 @@ class _InterpretationSearch:
         _mark_keys_interrupted(key_checks)
         verdict = _merge_key_verdicts(history, model, key_checks)
         verdict.seconds = round(self._meter.elapsed_seconds(), 6)
-        # Ctrl-C may have come while one of several possible meanings of the results was being tried. (Each such try has
-        # its own `meter`.) The history might be valid under another meaning, so report "unknown".
+        # If the history is ambiguous, each interpretation of it is checked with a separate `meter`. Ctrl-C then
+        # interrupted just one of those checks. Another might have found the history valid, so report "unknown".
         if meter is not self._meter:
             return Verdict(verdict=UNKNOWN, reason="interrupted", model=model.name, operations=verdict.operations)
         with contextlib.suppress(KeyboardInterrupt):
@@ -299,10 +300,11 @@ class _InterpretationSearch:
 
 
 def _normalize_keys_and_functions(history: History, model: Model) -> tuple[History, History]:
-    """Rewrites a history into the form that the model expects, and returns the result of both steps.
+    """Rewrites a history into the form that the model expects, and returns two versions of it.
 
-    The first step splits values of the form [key, value] into a key and a value. It is skipped for a user-defined
-    model, which expects values as they were recorded. The second step renames the functions to the model's names.
+    1. In the first, each value of the form [key, value] is split into a key and a value. This is skipped for a
+       user-defined model, which expects values as they were recorded.
+    2. In the second, the functions are also renamed to the model's names.
     """
     keyed = history
     if is_builtin_model(model):
@@ -346,8 +348,8 @@ def _collect_warnings(keyed: History, normalized: History, attempt: _Interpretat
     interpretation = attempt.interpretation
     history = interpretation.history
     if interpretation.relaxed and isinstance(interpretation.model, ResultCheckingModel):
-        # A cas that did not apply may be recorded as "ok" with the result false. `collect_history_warnings` must count
-        # that cas as failed. So pass it the `relaxed` copy of the history, in which the cas is marked "fail".
+        # A rejected cas may be recorded as "ok" with the result false, but the warnings must count it as failed. So
+        # compute the warnings from a copy of the history in which each such cas is marked "fail".
         history = interpretation.relaxed.history
     is_invalid = attempt.verdict.verdict == INVALID
     warnings += collect_history_warnings(history, attempt.model, is_invalid=is_invalid)

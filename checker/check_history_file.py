@@ -120,12 +120,12 @@ def check_file(
 def add_ignored_input_from_original_file(
     verdict: Verdict, original: History, budget: Budget, init: Any, options: Mapping[str, Any] | None
 ) -> None:
-    """Adds to a verdict the parts of the user's file that were dropped when the file was converted.
+    """Extends a verdict's list of ignored input with the parts of the user's file that conversion dropped.
 
-    The checker saw only the converted copy. So it could not report these parts, such as non-event lines, as ignored.
+    The checker saw only a converted copy of the file, so it could not report these parts, such as non-event lines.
 
-    Raises:
-        ModelError: It is unclear whether a counter's adds return the new value, and the verdict depends on that.
+    This also tests whether ignoring the results of a counter's adds was safe. Raises `ModelError` if those results may
+    be the counter's new values, and would then make the history invalid.
     """
     # Drop the line numbers: they refer to the converted copy, and would mislead a user who opens the original file.
     ignored_in_copy = [msgspec.structs.replace(ignored, line=None) for ignored in verdict.ignored]
@@ -285,9 +285,9 @@ def _write_witness_or_warn(path: str | Path, history: History, model: Model, bud
 
 
 def write_witness_file(path: str | Path, orders: Mapping[Hashable, Sequence[Op]]) -> None:
-    """Writes the linearization of each object as JSON lines, one operation per line.
+    """Writes the linearization of each key as JSON lines, one operation per line.
 
-    The field `place` numbers the operations of each object from 1. Raises `OSError` with `filename` set to `path`.
+    The field `place` numbers the operations of each key from 1. Raises `OSError` with `filename` set to `path`.
     """
     try:
         with open(path, "wb") as file:

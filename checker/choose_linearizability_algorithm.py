@@ -16,6 +16,9 @@ General searches follow. A search that reaches its size limit gives up, and may 
 Each search exists both in plain Python and in compiled form; `search/choose_python_or_numba_search.py` chooses between
 them.
 
+Many small registers may first be checked in one batch, which can only prove "valid"
+(`search/batched_register_search.py`).
+
 Transactions are instead checked for dependency cycles, as in Elle (`transactions/`). That check is exact for lists. For
 registers, "valid" only means that no contradiction was found.
 """
@@ -87,9 +90,6 @@ def build_linearizability_problem(model: Model, operations: Sequence[Op], meter:
 def iter_fast_linearizability_checks(problem: Problem, meter: BudgetMeter, *, witness: bool = True) -> Algorithms:
     """Yields (name, function) for each cheap algorithm to try. The last one is a short depth-first search.
 
-    Before this, many small registers may have been checked in one batch (`search/batched_register_search.py`). The
-    batch can only prove "valid": a linearization of all its registers contains one for each register.
-
     If `witness` is true, a `Valid` outcome includes its linearization.
     """
     yield from _iter_data_type_algorithms(problem, meter)
@@ -98,8 +98,8 @@ def iter_fast_linearizability_checks(problem: Problem, meter: BudgetMeter, *, wi
     if isinstance(problem.model, ElementSet) and len(problem.input_operations) <= _MAX_OPS_FOR_DIRECT_SWEEP:
         yield "sweep", lambda: Sweep(problem, meter, 1 << 8).decide()
     search = _prepare_search(problem, meter, witness=witness)
-    # Working out which timed-out operations took effect needs `Model.effect` for every operation. This pass either
-    # proves the history invalid, or simplifies it for the next algorithms.
+    # "Settling" works out which operations with an unknown outcome took effect. It either proves the history invalid,
+    # or simplifies it for the next algorithms. It requires the model to define `effect` for every operation.
     yield "settling", search.check_info_ops
     yield "zones", search.check_zones
     yield "depth first", lambda: search.run_depth_first(meter, max(1 << 15, 4 * len(search)), patience=1 << 14)
@@ -151,7 +151,8 @@ def iter_exhaustive_linearizability_searches(
         yield "relaxed sweep", lambda: search.run_sweep(meter, 1 << 14, relaxed=True)
         yield "beam of 32", lambda: search.run_sweep(meter, 1 << 20, width=32)
         yield "beam of 256", lambda: search.run_sweep(meter, 1 << 20, width=256)
-    # Unlike a beam search, this breadth-first search drops only redundant states. So it can prove either verdict.
+    # A beam search may discard the only order that works, so it cannot prove a history invalid. This full breadth-first
+    # search discards only redundant work, so it can prove both "valid" and "invalid".
     yield "sweep", lambda: search.run_sweep(meter, 1 << 14)
     yield "depth first", lambda: search.run_depth_first(meter, max(1 << 22, 4 * node_limit))
     yield "sweep", lambda: search.run_sweep(meter, 1 << 20)

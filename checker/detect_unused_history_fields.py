@@ -31,8 +31,8 @@ def count_unused_fields(tally: IgnoredTally, op: Op, model: Model, count: int = 
     Each field is counted `count` times, so that one call can cover many operations with the same fields.
     """
     for name in set(_optional_fields(op)) - get_declared_fields(model):
-        # The extra field "value" holds the result of a failed or timed-out operation. So describe it to the user as an
-        # ignored result, not as an ignored field.
+        # If a "fail" or "info" completion has a value, it is stored as a field named "value". The user thinks of that
+        # value as the operation's result, so the report calls it a result.
         if name == "value":
             tally.add(IgnoredKind.RESULT, "failed or indeterminate operations", op.line, count)
         else:

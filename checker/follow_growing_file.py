@@ -72,8 +72,8 @@ class FollowOptions(NamedTuple):
     idle_seconds: float = 5.0
     parent_pid: int | None = None
     allow_torn_tail: bool = False
-    # True if the values are [key, value] pairs, as in Jepsen's independent-key tests.
-    # A check first assumes plain values. If it finds a violation and the values look like pairs, it restarts with True.
+    # True if the values are [key, value] pairs, as in Jepsen's independent-key tests. The check starts with False. If
+    # it finds a violation and the values look like pairs, it starts over with True.
     keyed: bool = False
 
 
@@ -209,8 +209,8 @@ class _LineFeeder:
             self._candidate_models = find_models_supporting_functions(self._functions)
             fits_no_model = not self._candidate_models and not self._functions <= Versioned.functions
             if len(previous_candidates) == 1 and fits_no_model:
-                # No model supports all the operation names seen so far. Return the model that fitted before this event,
-                # because its error message will tell the user which operation is not supported.
+                # Only one model was still possible, and it does not support this new operation. Choose that model
+                # anyway, so that the user gets an error that names the unsupported operation.
                 return previous_candidates[0]
         has_enough_events = self._track_result(event) or len(self._buffered_events) == _MAX_SAMPLE_EVENTS
         candidates = self._candidate_models
@@ -219,10 +219,10 @@ class _LineFeeder:
         return None
 
     def _track_result(self, event: dict[str, Any]) -> bool:
-        """Returns True if the event is an "ok" completion whose value is more than an echo of the request's argument.
+        """Returns True if the event is an "ok" completion with a real result, rather than a copy of the argument.
 
-        Two models may differ only in what their operations return. So the caller waits for such an event before it
-        guesses the model. This method also remembers each invocation's argument, for the comparison.
+        The caller waits for such an event before it guesses the model, because some models can be told apart only by
+        their results. For an invocation, this method stores the argument and returns False.
         """
         process = str(get_event_process(event))
         value = event.get("value")
@@ -347,7 +347,8 @@ class _GrowingFile:
             self.partial_line += block
             return
         *complete_lines, rest = (self.partial_line + block).split(b"\n")
-        # Clear the partial line first, so that a Ctrl-C during the loop leaves no stale text behind.
+        # The incomplete line from the previous read is now part of `complete_lines`. Forget it before the loop, so that
+        # it is not processed a second time if Ctrl-C interrupts the loop.
         self.partial_line = b""
         for text in complete_lines:
             self.line_count += 1

@@ -1,9 +1,11 @@
 """Defines operations and histories, pairs events into operations, and rejects malformed histories.
 
 An event is a mapping, like one line of `history.jsonl`. An operation (`Op`) is an invocation together with its
-completion. Operations are ordered by the positions of their events, never by timestamps: timestamps from one recorder
-can be equal, timestamps from different machines are not comparable, and an interval that is too narrow makes a correct
-store look wrong.
+completion.
+
+Operations are ordered by the positions of their events, never by timestamps. Timestamps from one recorder can be equal,
+and those from different machines are not comparable. If timestamps made an operation seem shorter than it was, a
+correct store could look wrong.
 
 The meaning of operations belongs in `checker/models/`, and file formats belong in `checker/formats/`.
 """
@@ -105,8 +107,8 @@ class Op(msgspec.Struct, frozen=True, kw_only=True):
     # The invocation's extra fields, such as `if_match`, or None if there are none. If the history was read from a table
     # with one row per operation, all extra columns go here.
     fields: Mapping[str, Any] | None = None
-    # The completion's extra fields, such as `etag`, or None if there are none. Only "ok" operations have a `result`, so
-    # the value of a "fail" or "info" completion is kept here, under "value".
+    # The completion's extra fields, such as `etag`, or None if there are none. The value of a "fail" or "info"
+    # completion normally goes here too, under "value" (see `split_completion_value`).
     result_fields: Mapping[str, Any] | None = None
 
     def as_dict(self) -> dict[str, Any]:
@@ -602,8 +604,8 @@ def _encode_operation(op: Op, builder: ColumnsBuilder) -> tuple[tuple[int, ...],
     row = (
         process,
         builder.intern_function(op.f),
-        # Convert a tuple key such as (1, 2) back to the list [1, 2]. The value table treats the two as equal, and keeps
-        # the form that it sees first. If it kept the tuple, a later result [1, 2] would be read back as a tuple.
+        # Convert a tuple key such as (1, 2) back to the list [1, 2]. `intern` treats the two as the same value, and
+        # stores whichever comes first. Without this conversion, a later result [1, 2] would be read back as a tuple.
         intern(thaw(op.key)),
         intern(op.value),
         intern(op.result),

@@ -184,11 +184,10 @@ def reject_if_counter_results_are_ambiguous(
 ) -> None:
     """Raises `ModelError` if a counter history is valid only because the results of its adds were ignored.
 
-    For example, suppose that add(1) returned 1. The checker normally ignores this result, because Jepsen copies the
-    argument into each completion.
+    If add(1) returned 1, the result could be a copy of the argument, as in Jepsen, or the counter's new value. The
+    checker assumes a copy. If the new value would make the history invalid, the user must say which is meant.
 
-    But a file with a separate field for results is less likely to hold such copies. There, the 1 may be the counter's
-    new value. If that makes the history invalid, the user must say which meaning is right.
+    This applies only to files with a separate field for results, which are less likely to hold copies.
     """
     if verdict.verdict != VALID or verdict.model != "counter" or not history.has_separate_results:
         return
@@ -205,9 +204,9 @@ def _list_competing_models(history: History, verdict: Verdict) -> Sequence[str]:
     if verdict.verdict == INVALID:
         return list_alternative_models(verdict.model, history)
     stricter = _STRICTER_MODELS.get(verdict.model, ())
-    # The model was guessed, so the user may have meant a stricter one, such as a lock that only its holder may release.
-    # That model recognizes the holder by process ID, but a client gets a new ID after an "info" operation. To avoid
-    # false violations, skip the stricter models if the history has any "info" operation.
+    # A valid history could be invalid under a stricter model, such as a lock that only its holder may release. Do not
+    # try stricter models if any operation ended as "info". Its client then gets a new process ID, so a lock's holder
+    # would not be recognized, and a false violation could result.
     if verdict.verdict == UNKNOWN or not stricter or any(op.type == INFO for op in history):
         return ()
     return stricter
@@ -250,8 +249,8 @@ def _may_identify_objects(history: History, name: str, verdict: Verdict) -> bool
     """
     words = set(_split_name_into_words(name))
     has_key_like_name = not words.isdisjoint(_OBJECT_WORDS)
-    # A field counts as a possible key if splitting the history by it changes the verdict. But a valid history turns
-    # invalid when it is split by almost any field. So for a valid history, the field's name must also sound like a key.
+    # If the history is valid, consider only fields with a key-like name, such as "account". Splitting by almost any
+    # other field would separate reads from their writes, and so produce a meaningless violation.
     if not words.isdisjoint(_DETAIL_WORDS) or (verdict.verdict == VALID and not has_key_like_name):
         return False
     values: set[Hashable] = set()
@@ -260,8 +259,8 @@ def _may_identify_objects(history: History, name: str, verdict: Verdict) -> bool
         if value is None:
             return False
         values.add(freeze(value))
-    # An invalid history rarely becomes valid by accident, so there the field's name need not sound like a key. But some
-    # operations must then share a value. A field that is unique per operation is more likely a request ID.
+    # A field without a key-like name is considered only if the history is invalid, since a split rarely fixes a
+    # violation by accident. Even then, reject a field that differs in every operation: it is probably a request ID.
     return len(values) > 1 and (has_key_like_name or len(values) < len(history))
 
 

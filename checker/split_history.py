@@ -114,8 +114,10 @@ def is_user_model_without_partition(model: Model) -> bool:
 def find_keyless_operation_name(history: History, model: Model) -> str | None:
     """Returns the name of a keyless operation, such as "clear", that prevents checking each key separately.
 
-    Such an operation may affect every key. This matters only if other operations do have keys, and the model is
-    user-defined and has no `partition` method. In all other cases, the result is None.
+    Such an operation may affect every key. Returns None unless both of these are true:
+
+    - The history has operations with a key and operations without one.
+    - The model is user-defined and has no `partition` method.
     """
     if not is_user_model_without_partition(model) or not has_keyed_and_unkeyed_operations(history):
         return None

@@ -59,7 +59,7 @@ class _StreamedObject:
         self.open_ops: dict[int, Op] = {}  # by the position of the invocation
         self.stored_ops: list[Op] | None = []  # the completed operations, or None once they have been evicted
         self.stored_bytes = 0
-        # Why this object can no longer be checked event by event, or None as long as it can.
+        # The reason why incremental checking of this key has stopped, or None if it is still going on.
         self.offline_reason: str | None = None
         self.impossible_op: Op | None = None
         # After a violation: the states that the non-linearizable operation could legally have seen.
@@ -144,8 +144,8 @@ class _StreamedObject:
     def _recheck_if_due(self) -> None:
         """Checks this key's stored history from scratch, if it has grown enough since the last such check.
 
-        This is the fallback for a key that cannot be checked incrementally. It lets a violation be reported before the
-        history ends. The check gets a small step limit, and treats running operations as timed out.
+        This lets a violation be reported early even if the key cannot be checked incrementally. The search is limited
+        to `_RECHECK_STEPS` steps. Operations that are still running count as having an unknown outcome.
         """
         if self.stored_ops is None or len(self.stored_ops) < self._next_recheck_at:
             return
@@ -184,14 +184,13 @@ class _StreamedObject:
 class Checker:
     """Checks a history incrementally. Call `feed` with each event as it happens, and `finish` at the end.
 
-    `budget.bytes` limits the memory, and up to half of it stores completed operations. When that half is full, the
-    operations of some keys are discarded. A violation on such a key gets only a short explanation. If such a key cannot
-    be checked event by event, its verdict is "unknown".
-
     `budget.seconds` and `budget.steps` apply only to `finish`, not to `feed`.
 
-    Bulk operations, such as draining a queue, are not supported. The checker would have to split a drain into single
-    dequeues at its invocation, when their number is still unknown.
+    `budget.bytes` limits the memory. If completed operations fill half of it, those of some keys are discarded. These
+    keys get only short explanations, and are "unknown" if they cannot be checked incrementally.
+
+    Draining a queue and other bulk operations are not supported. A drain counts as one dequeue per element, and the
+    number of elements is not yet known when the drain is invoked.
     """
 
     def __init__(self, model: Model, budget: Budget | None = None) -> None:
@@ -221,8 +220,8 @@ class Checker:
     def lag(self) -> int:
         """The number of events that were fed but are not fully checked, because an earlier operation is still open."""
         position = self._pairer.position
-        # The check of a key falls behind only while it waits for a running operation. So keys without a running
-        # operation have no lag, and can be skipped.
+        # Look only at keys with a running operation. All other keys are fully checked, since only waiting for an
+        # operation can delay a check.
         checked_until = (self._objects[key].checked_until(position) for key in self._open_keys.values())
         return position - min(checked_until, default=position)
 
@@ -278,8 +277,8 @@ class Checker:
             verdict = _check_remaining_objects(self.model, self.budget, list(self._objects.values()))
         time_warnings = self._timestamps.warnings
         verdict.warnings = [*time_warnings, *(warning for warning in verdict.warnings if warning not in time_warnings)]
-        # There are two lists of ignored input: one collected while events were fed, and one in the verdict. Merge them.
-        # For duplicates, keep the entry from the events, because the verdict's list may cover only some keys.
+        # Merge two lists of ignored input: the one that `feed` collected, and the one in the verdict. If an item is in
+        # both, keep the entry from `feed`, because the verdict's list may cover only some keys.
         from_events = ignored.sorted_records()
         listed = {(record.kind, record.name) for record in from_events}
         from_check = [record for record in verdict.ignored if (record.kind, record.name) not in listed]

@@ -83,7 +83,7 @@ def freeze(value: Any) -> Hashable:
 def is_frozen_list(frozen_value: Hashable) -> TypeGuard[tuple[Hashable, ...]]:
     """Checks whether a value that `freeze` returned was originally a list.
 
-    `freeze` turns lists, maps and sets all into tuples. Only those of maps and sets start with a `Shape` marker.
+    Frozen maps and sets are tuples too. They differ from frozen lists in that their first item is a `Shape` marker.
     """
     return isinstance(frozen_value, tuple) and not (frozen_value and isinstance(frozen_value[0], Shape))
 
@@ -129,10 +129,10 @@ def short_repr(value: Any) -> str:
 
 
 def restore_key_types_of_json_object(mapping: Mapping[Any, Any], keys: Collection[Hashable]) -> dict[Any, Any]:
-    """Returns a copy of a JSON object in which each name is replaced by the matching key of a history.
+    """Returns a copy of a JSON object whose string keys are converted back to the types used in the history.
 
-    JSON names are always strings, so `{"1": 5}` may mean the integer key 1. A name that is not in `keys` is replaced if
-    exactly one key has the same text.
+    For example, `{"1": 5}` becomes `{1: 5}` if the history's `keys` contain the integer 1. A string is left unchanged
+    if it is itself in `keys`, or if it matches no key or several.
     """
     keys_by_text: dict[str, list[Hashable]] = {}
     for key in keys:
@@ -166,8 +166,8 @@ class ValueTable:
         # value's integer code is the index into both.
         self._stored: list[Any] = [None]
         self._storage_forms = bytearray(1)
-        # The codes of the two-element lists whose elements have not been interned yet.
-        # Transactions contain very many such lists, so that work is put off until `element_codes` needs it.
+        # The integer IDs of the two-element lists whose elements still have to be interned. Transactions contain very
+        # many such lists, so the elements are interned only when `element_codes` is called.
         self._pending_nested: list[int] = []
         self._nested_elements: dict[int, tuple[int, int]] = {}
         self._cached_element_codes: tuple[Integers, Integers] | None = None
@@ -244,8 +244,8 @@ class ValueTable:
         """
         if self._cached_element_codes is not None and len(self._cached_element_codes[0]) == len(self):
             return self._cached_element_codes
-        # Intern the elements of the pairs that were put off earlier. A nested pair, such as [1, [2, 3]], can add its
-        # inner pair to the pending list, so repeat until that list is empty.
+        # Some two-element lists were interned without their elements, so intern those elements now. An element may
+        # itself be such a list and join the backlog, so repeat until the backlog is empty.
         while self._pending_nested:
             pending = self._pending_nested
             self._pending_nested = []

@@ -42,9 +42,9 @@ def diagnose_list_read(
 
 
 def remove_unrelated_elements_from_reads(model: Model, core: Sequence[Op], prefix: Sequence[Op]) -> list[Op]:
-    """Simplifies the reads of a counterexample (`core`): removes the elements whose appends are not part of it.
+    """Shortens the lists that a counterexample (`core`) read, by removing elements whose appends it leaves out.
 
-    This keeps a valid history valid: if an element's appends are removed from a linearization, and the element is
+    This cannot create a false violation. If an element's appends are removed from a linearization, and the element is
     removed from every read, then all reads are still correct.
     """
     core_elements = {freeze(op.value) for op in core if op.f == "append"}

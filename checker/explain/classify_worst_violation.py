@@ -140,9 +140,9 @@ class _ReadAnalysis:
         return self._check_linearizability(self._combine_reads_with_updates(reads))
 
     def _check_with_optional_updates(self, reads: Sequence[Op]) -> Outcome:
-        """Checks whether `reads` would be linearizable if each update were free to take effect late or never.
+        """Checks the linearizability of `reads` and all updates, but allows any update to be delayed or lost.
 
-        To test that, every acknowledged update is treated as if it had timed out.
+        To allow that, every acknowledged update is treated as if it had timed out.
         """
         read_positions = {op.invoked for op in reads}
         operations = self._combine_reads_with_updates(reads)
@@ -187,7 +187,7 @@ class _ReadAnalysis:
         if (
             self._can_prove_loss(late_reads)
             and isinstance(self._check_updates_with_reads(late_reads), Invalid)
-            # A lost update explains the reads only if they become legal once any update may be left out.
+            # Confirm that lost updates are the cause: the reads must be legal if updates are allowed to be lost.
             and isinstance(self._check_with_optional_updates(late_reads), Valid)
         ):
             return final_run
@@ -310,8 +310,8 @@ def _classify_large_register(
 
     worst = check_with_reads(rules.REPLACED_TWICE, reads[:0])
     if worst is None and len(reads):
-        # Look for an acknowledged write that was lost. In that case, the last reads of the history all return the same
-        # old value, even those that began after every write was acknowledged.
+        # Look for a lost write. The sign is that the final reads all return the same old value, although some of them
+        # began after every write was acknowledged.
         final_run = reads[np.flatnonzero(observed != observed[-1]).max(initial=-1) + 1 :]
         last_acknowledgement = encoded.returned[is_update & (encoded.returned != NEVER)].max(initial=BEFORE_ALL)
         late_reads = final_run[encoded.invoked[final_run] > last_acknowledgement]

@@ -173,10 +173,10 @@ def _describe_fifo_violation(puts: Sequence[Op], takes: dict[Hashable, Op]) -> s
 
 
 def _was_dequeued_out_of_order(first: Op, second: Op, takes: dict[Hashable, Op]) -> bool:
-    """Checks whether the element enqueued by `second` may have overtaken the element enqueued by `first`.
+    """Returns True if `first` was certainly enqueued before `second`, and the element of `second` was dequeued.
 
-    This is true if `first` certainly took effect before `second`, and the element of `second` was dequeued. The caller
-    already knows that one of the two elements overtook the other, and only needs to know which.
+    Both arguments are enqueue operations, and the caller already knows that their elements violate FIFO order. A result
+    of True means that `second` is the one that jumped the queue.
     """
     # An element must be in the queue before it can be dequeued. So the return of either operation proves that the
     # enqueue has taken effect.

@@ -136,7 +136,7 @@ def _make_explanation_meter(check_meter: BudgetMeter) -> BudgetMeter:
 def _find_worst_violation_per_object(
     model: Model, invalid: Mapping[Hashable, InvalidObject], meter: BudgetMeter
 ) -> dict[Hashable, WorstViolation]:
-    """Finds the worst violation in each object, using at most a third of the remaining budget."""
+    """Finds the worst violation for each invalid key, using at most a third of the remaining time and steps."""
     seconds = meter.seconds_left()
     if seconds is not None:
         seconds /= 3
@@ -177,7 +177,7 @@ def _explain_worst_object(
     verdict.rule = violations[key].rule or ""
     verdict.key = key
     verdict.first_impossible = location.impossible.as_dict()
-    # This provisional explanation remains if the budget runs out in the following steps.
+    # Store a basic explanation now, so that the user gets one even if the detailed analysis below runs out of time.
     headline = response_formatting.describe_operation_and_its_result(model, location.impossible)
     verdict.explanation = f"{headline}, but no order of the operations explains that."
 
@@ -327,8 +327,8 @@ def _core_from_diagnosis(
 
 
 def _core_from_evidence(model: Model, failure: FirstFailure, meter: BudgetMeter) -> MinimalCore | None:
-    # The counterexample starts from the conflicting operations, plus the write of each value that they read. Finding
-    # those writes needs `Model.effect` to say what every operation reads and writes.
+    # Start the counterexample with the conflicting operations, and add the write of each value that they read. This is
+    # possible only if the model declares what every operation reads and writes (`Model.effect`).
     if not failure.evidence or any(model.effect(op) is None for op in failure.prefix):
         return None
     candidates = minimal_counterexample.add_writes_observed_by_reads(model, failure, failure.evidence)
@@ -375,8 +375,8 @@ def _store_analysis_in_verdict(
 def _refine_diagnosis(model: Model, impossible: Op, diagnosis: Diagnosis, object_rule: str) -> Diagnosis:
     """Relabels a violation, for example from "stale read" to "lost update", based on the rest of the history.
 
-    `diagnosis` covers only the history up to the first wrong response, where a lost update still looks like a stale
-    read. `object_rule` covers the key's whole history, and names the worst violation in it.
+    `diagnosis` was made at the first wrong response, when a lost update still looks like a stale read. `object_rule` is
+    the name of the worst violation in the key's whole history.
     """
     if object_rule == rules.LOST:
         reason = diagnosis.reason

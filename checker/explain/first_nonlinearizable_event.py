@@ -32,7 +32,7 @@ If these prefixes keep being invalid, the search moves back only one event at a 
 
 
 class FirstFailure(NamedTuple):
-    """The history of a non-linearizable object, up to and including the first event that cannot be linearized."""
+    """Describes the first violation on one key, and holds the key's history up to and including that violation."""
 
     key: Hashable
     relevant: list[Op]
@@ -76,7 +76,7 @@ def truncate_history_at(model: Model, operations: Sequence[Op], end_position: in
 
 
 def make_op_indeterminate(op: Op) -> Op:
-    """Returns the operation as if its response had never arrived, which constrains a linearization less."""
+    """Returns a copy of the operation without its response. The copy may take effect arbitrarily late, or never."""
     return msgspec.structs.replace(op, type=INFO, result=None, result_fields=None, error=None, returned=None)
 
 
@@ -128,8 +128,8 @@ def bisect_first_non_linearizable_return(
     steps_back = 0
     while low < high:
         middle = -1
-        # The guessed position of the violation is usually right. So test the prefixes that end at it and just before it
-        # first, and bisect only if the guess was wrong.
+        # The guessed position of the violation is usually right. Two checks can confirm it: the history up to that
+        # event is invalid, and the history just before it is valid. Bisect only if the guess is wrong.
         if evidence_end >= 0:
             middle = bisect_left(returns, evidence_end)
         if middle == high and steps_back < _MAX_STEPS_BACK:
@@ -164,8 +164,8 @@ def _build_failure(
     prefix = truncate_history_at(model, relevant, end)
     in_prefix = {op.invoked for op in prefix}
     if not all(op.invoked in in_prefix and (op.returned or 0) <= end for op in evidence):
-        # `evidence` lists the conflicting operations that the checking algorithm reported. Some of them lie beyond the
-        # first violation, so they may describe a later one. Discard the whole list.
+        # Discard the conflicting operations (`evidence`) that the checking algorithm reported. They are not all within
+        # the history up to the first violation, so they may belong to a later violation.
         evidence = ()
     return FirstFailure(key, relevant, impossible, prefix, tuple(evidence), outcome_before)
 

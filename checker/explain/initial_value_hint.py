@@ -96,8 +96,8 @@ def _make_model_with_unknown_initial_value(
     """
     if isinstance(model, Versioned):
         return model.with_unknown_start()
-    # With an unknown initial value, the model does not check whether a refusal, such as a cas that returned false, was
-    # justified. It would accept any refusal, so give no hint if the violation is a refusal.
+    # Do not suggest another initial value if the violation is a refused update, such as a cas that returned false. A
+    # model with an unknown initial value accepts every refusal, so passing its check would prove nothing.
     if not isinstance(model.model, Counter | Register) or model.is_refusal(failure.impossible):
         return None
     if any(op.f == "append" for op in failure.prefix):
@@ -133,8 +133,8 @@ def _guess_initial_values(model: Model, failure: FirstFailure, invalid: _OpsByKe
     elif isinstance(model, OwnerLock) and impossible.f == "release":
         yield get_lock_client_id(impossible)
     elif isinstance(model, ElementSet):
-        # For a set, suggest an initial value that also contains every element with a violation. `invalid` has one entry
-        # per such element, because each element is checked separately.
+        # Guess that each element with a violation was in the set from the start, in addition to the given initial
+        # elements. Elements are checked separately, so each entry of `invalid` stands for one element.
         yield [thaw(element) for element in model.init] + [operations[0].value for operations in invalid.values()]
     elif isinstance(model, ElementContainer):
         all_ops = invalid[failure.key]

@@ -198,17 +198,17 @@ def _decide_with_zones(prefix: ProblemArrays, *, witness: bool = False) -> Order
 def _locate_with_sweep(register: EncodedObject, evidence: Sequence[Op], meter: BudgetMeter) -> EncodedFailure | None:
     """Finds the first non-linearizable operation, and the values that it could legally have seen.
 
-    The search processes the events in order. The values can be collected only while it stands at the operation's
-    invocation, but the operation fails later, at its return. So the search guesses which operation will fail, and
-    pauses there. If the guess was wrong, it runs again.
+    The search processes events in order, and must pause at that operation's invocation to collect the values. But it
+    learns which operation fails only later, when the operation returns. So it pauses at a guessed operation, and runs
+    again if the guess was wrong.
     """
     encoded = register.encoded
     suspect = None
     if len(evidence) == 1 and evidence[0].returned is not None:
         suspect = next(iter(np.flatnonzero(encoded.invoked == evidence[0].invoked).tolist()), None)
     for _ in range(_MAX_SWEEPS):
-        # Turn off `merging`, an optimization that treats all values that no later operation expects as one value.
-        # Finding the first violation needs a search that does not look ahead at later events.
+        # Turn off the `merging` optimization, because it looks ahead: it lumps together the values that no later
+        # operation needs. To find the first violation, the search must not depend on later events.
         sweep = CompiledSweep(encoded, None, meter, _MAX_SWEEP_WIDTH, reductions=Reductions(merging=False))
         possible = None
         if suspect is not None:
@@ -243,8 +243,8 @@ def _find_observable_states(
 ) -> PossibleStates:
     """Returns the values that the register could have held while the operation `op_index` was running.
 
-    `sweep` must be a search that is paused at that operation's invocation. Each value is tested by continuing from
-    there, so the earlier events are not searched again.
+    `sweep` is a breadth-first linearizability search, paused at that operation's invocation. Testing a value resumes
+    this search, so that the earlier events need not be searched again.
     """
     encoded = register.encoded
     end = encoded.returned[op_index]
@@ -256,9 +256,9 @@ def _find_observable_states(
     np.maximum.at(last_producer_return, states, returned)
     last_producer_return[encoded.initial_state] = max(BEFORE_ALL, last_producer_return[encoded.initial_state])
 
-    # Rule out values that were certainly overwritten. For example, 1 is ruled out if write(1) finished, and then
-    # write(2) started and finished, all before this operation began. `horizon` is the latest start of any update that
-    # finished before this operation began.
+    # Rule out values that were certainly overwritten before this operation began. Of the updates that had finished by
+    # then, take the one that started last, at the time `horizon`. That update overwrote every value whose writes had
+    # all finished before `horizon`.
     horizon = int(encoded.invoked[updates][returned < encoded.invoked[op_index]].max(initial=BEFORE_ALL))
     candidates = np.flatnonzero(last_producer_return >= horizon)
     candidates = candidates[np.argsort(-last_producer_return[candidates], kind="stable")]
@@ -305,11 +305,11 @@ def extract_operations_around_failure(failure: EncodedFailure, key: Hashable) ->
         old_ops += producers[latest].tolist()
         producers = np.delete(producers, latest)
 
-    # Two kinds of old reads also belong in the extract:
+    # Also keep two kinds of reads, even if they happened long before the violation:
     #
     # - The first read of the value that the non-linearizable operation saw.
-    # - The first read of a value whose write has an unknown outcome. That read proves that the write took effect long
-    #   ago, so the write cannot take effect again.
+    # - The first read of a value whose write is still unacknowledged. Without this read, the write would seem free to
+    #   take effect near the violation, although it may have taken effect long before.
     indeterminate = recent[encoded.returned[recent] > end]
     states = np.append(encoded.produces[indeterminate], encoded.requires[failure.impossible_index])
     observers = np.flatnonzero(is_old & np.isin(encoded.requires, states[states != NONE]))

@@ -7,13 +7,13 @@ invalid one, so the result proves that the original is invalid. The possible ste
 2. Treat a completed update as if it had timed out.
 3. Drop a timed-out update whose value no operation saw.
 4. Treat a cas as a plain write of its new value.
-5. Cut off the start of the history, and allow any state at the cut.
+5. Drop the start of the history. The rest must then be invalid from every possible starting state.
 
-Steps 1 to 4 never drop a write whose value is still read. Otherwise the read would appear to return a value that nobody
-wrote, which is a violation that did not happen.
+Only step 5 may drop a write whose value is still read. In any other step, that would create a false violation: a read
+of a value that nobody wrote.
 
-The result is minimal in the sense that none of the steps 1 to 3 leaves it provably invalid. It is double-checked by
-`brute_force_search.py`, which shares no code with the other algorithms.
+"Minimal" means that steps 1 to 3 cannot simplify the result further without losing the proof. The result is
+double-checked by `brute_force_search.py`, which shares no code with the other algorithms.
 """
 
 from __future__ import annotations
@@ -92,8 +92,8 @@ def shrink_to_minimal_counterexample(
     inside = [op for op in failure.prefix if op.invoked in candidate_positions]
     inside_positions = {op.invoked for op in inside}
     outside = [op for op in candidates if op.invoked not in inside_positions]
-    # The caller may also pass operations that began after the violation, such as a write that came too late. Their
-    # outcome was unknown at the time of the violation, so mark it as unknown.
+    # Some candidates may have begun after the violation, such as a write whose value was read before the write began.
+    # Their outcome was not known at the time of the violation, so mark it as unknown.
     later = [make_op_indeterminate(op) for op in outside if op.type != FAIL]
     # Failed operations are left out of the check, but are shown in the result. For example, if a read returned the
     # value of a failed write, the user needs to see that write.
@@ -132,10 +132,10 @@ def add_writes_observed_by_reads(model: Model, failure: FirstFailure, evidence: 
 def search_for_minimal_counterexample(
     model: Model, failure: FirstFailure, meter: BudgetMeter, is_read: _IsRead | None = None
 ) -> MinimalCore | None:
-    """Finds a minimal counterexample among the operations up to the first violation, or returns None.
+    """Finds a minimal counterexample among the operations up to the first violation.
 
-    None can mean that the time or step limit was too small. Shrinking may drop any read. If `is_read` is given, it
-    identifies the reads in place of `Model.readonly`.
+    Returns None if it finds none, for example because time ran out. `is_read` decides which operations are reads, which
+    can safely be dropped. The default is `Model.readonly`.
     """
     recent = failure.prefix[-2 * _MAX_OPS_WITHOUT_WINDOW :]
     if all(model.effect(op) is not None for op in recent) and len(failure.prefix) > _MAX_OPS_WITHOUT_WINDOW:
@@ -143,8 +143,8 @@ def search_for_minimal_counterexample(
         if core is not None:
             return _verify_core_by_brute_force(model, core)
     if failure.window_start >= 0:
-        # Only the operations near the violation were extracted from this long history. The check below starts from the
-        # initial state and needs all operations, so give up.
+        # Report that no counterexample was found. The only remaining method needs the history from its very start, but
+        # `failure.prefix` holds only the operations near the violation.
         return None
     is_invalid = _make_invalidity_check(model, meter, from_any_state=False)
     if not is_invalid(failure.prefix):
@@ -193,14 +193,13 @@ def _make_invalidity_check(model: Model, meter: BudgetMeter, *, from_any_state: 
 
 
 def _search_core_in_recent_operations(model: Model, failure: FirstFailure, meter: BudgetMeter) -> MinimalCore | None:
-    """Looks for a counterexample among only the last operations before the violation, which saves time.
+    """Looks for a counterexample near the end of the invalid history, which is faster than searching all of it.
 
-    The state before these operations is unknown, so they must be invalid from every possible starting state. That
-    proves the whole history invalid: if it had a linearization, the tail of that linearization would be valid from some
-    state.
+    The search starts with the last few operations before the violation, and keeps doubling their number. Returns None
+    if it finds no counterexample. The model must define `effect` for these operations.
 
-    The search starts with a few operations, and doubles their number until it finds a counterexample. The model must
-    define `effect` for each of these operations.
+    The state before these operations is unknown, so they must be invalid from every starting state. That proves a
+    violation, because the end of a valid history is always valid from some state.
     """
     is_invalid = _make_invalidity_check(model, meter, from_any_state=True)
     all_returns = (op.returned for op in failure.prefix if op.returned is not None)
@@ -268,10 +267,10 @@ def _shrink_invalid_operations(
 
 
 def _weaken_chunk(is_read: _IsRead, operations: Sequence[Op], start: int, stop: int, impossible: Op) -> list[Op]:
-    """Returns a simpler copy of the history, for one attempt at shrinking a counterexample.
+    """Returns a copy of the history with fewer constraints, for one attempt at shrinking a counterexample.
 
-    Within `operations[start:stop]`, reads are dropped and updates are treated as timed out. The operation `impossible`,
-    which shows the violation, is never changed.
+    Within `operations[start:stop]`, reads are dropped and updates lose their responses. The operation that shows the
+    violation (`impossible`) is never changed.
     """
     weakened = []
     for index, op in enumerate(operations):
@@ -305,10 +304,11 @@ def _drop_unobservable_operations(model: Model, operations: Sequence[Op]) -> lis
 
 
 def _weaken_ops_with_external_writers(model: Model, failure: FirstFailure, operations: Sequence[Op]) -> list[Op]:
-    """Simplifies each operation that observed a value whose write is not in `operations`.
+    """Keeps a counterexample from depending on writes that were left out of it.
 
-    A read is dropped, and cas(1, 2) becomes write(2). This cannot create a false violation: write(2) is legal wherever
-    cas(1, 2) is, and leaves the same value.
+    For example, suppose that write(1) is in the history but not in `operations`. Then a read of 1 is dropped, and
+    cas(1, 2) becomes write(2). This cannot create a false violation, because write(2) is legal wherever cas(1, 2) is,
+    and leaves the same value.
     """
     core_lifetimes = collect_value_lifetimes(model, operations)
     prefix_lifetimes = collect_value_lifetimes(model, failure.prefix)

@@ -13,11 +13,11 @@ from ..models.user_model_validation import strip_undeclared_fields
 
 
 def make_caching_model(model: Model, meter: BudgetMeter) -> Model:
-    """Returns a copy of the model that caches its answers about each operation, and that enforces the time limit.
+    """Returns a copy of the model that adds caching and a time limit.
 
-    The cached methods are `effect`, `readonly`, `blind` and `observes`. The `step` method raises `OutOfBudgetError`
-    once the time is up. A user-defined `step` may be slow, and most of its callers here do not check the time
-    themselves.
+    - `effect`, `readonly`, `blind` and `observes` cache their result for each operation.
+    - `step` raises `OutOfBudgetError` once the time is up. This is needed because a user-defined `step` may be slow,
+      and most of the explanation code never checks the time.
 
     If the model cannot be copied or its methods cannot be replaced, it is returned unchanged.
     """

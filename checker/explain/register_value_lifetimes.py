@@ -63,10 +63,9 @@ class ValueLifetimes(NamedTuple):
         )
 
     def required_states(self) -> set[State]:
-        """Returns the values that the register may need to hold to explain the completed operations.
+        """Returns the values that completed operations observed, plus the values from which a cas can produce those.
 
-        These are the values that a completed operation observed, and the values that lead to them by cas. For example,
-        if a read returned 2 and there is a cas(1, 2), both 2 and 1 are included.
+        For example, if a read returned 2 and there is a cas(1, 2), the result contains both 2 and 1.
         """
         required = {state for state, lifetime in self.by_state.items() if lifetime.observers}
         stack = list(required)
@@ -173,8 +172,8 @@ def _build_block(lifetimes: ValueLifetimes, replaced_by: dict[State, Op], state:
     if write is None:
         block.first_return = BEFORE_ALL
     producer = write
-    # The successive values of the register, such as 1 and 2 for write(1), cas(1, 2). Each value is paired with the
-    # event number at which a write or read of it first returned.
+    # The register's values in order, such as 1 and 2 for write(1), cas(1, 2). Each entry is (value, event number). The
+    # event is the first completion of a write or read of that value.
     chain: list[tuple[State, int]] = []
     while True:
         members = [op for op in lifetimes.lifetime_of(state).observers if not lifetimes.is_replacement(op)]
@@ -204,10 +203,10 @@ def _build_block(lifetimes: ValueLifetimes, replaced_by: dict[State, Op], state:
 def find_legal_read_values(
     lifetimes: ValueLifetimes, blocks: Sequence[ValueBlock], invoke_position: int
 ) -> tuple[list[State], list[State]]:
-    """Returns the values that an extra read could return without making the register's history invalid.
+    """Returns the values that one more read could return, if it were added to a linearizable register history.
 
-    The read starts at the event `invoke_position`, and finishes after all other events. The history must be
-    linearizable without the read. `blocks` groups each write with the reads and cas operations that depend on it.
+    The added read starts at the event `invoke_position`, and finishes after all other events. Each item of `blocks` is
+    a write together with the reads and cas operations that depend on it.
 
     The values are returned in two lists:
 
@@ -215,13 +214,15 @@ def find_legal_read_values(
     2. Values that nobody has read, and that only updates with an unknown outcome wrote.
     """
     unobserved = _group_unobserved_updates(lifetimes)
-    # A read can always return the value of a write whose outcome is unknown, if nobody has seen that value yet. The
-    # read returns after all other events, so the write can take effect just before it. BEFORE_ALL marks these values.
+    # Suppose that a write has an unknown outcome, and nobody has seen its value. It can then take effect just before
+    # the added read, which is defined to finish last. So that value is always possible. The placeholder time BEFORE_ALL
+    # marks such values.
     extra_values = {
         get_value_written_by_operation(lifetimes.effects[op.invoked]): BEFORE_ALL for op in unobserved.get(NOTHING, ())
     }
-    # A write and the operations that depend on it form a block. Some blocks must start before the read, because one of
-    # their operations returned before `invoke_position`. `horizon` is the latest invocation in those blocks.
+    # Prepare to rule out values that were overwritten before the read. A block is a write with the operations that
+    # depend on it. If any of them finished before the read began, the block's write precedes the read. `horizon` is the
+    # time of the last invocation in all such blocks.
     horizon = max(
         (block.last_invocation for block in blocks if block.first_return < invoke_position), default=BEFORE_ALL
     )
@@ -229,12 +230,12 @@ def find_legal_read_values(
 
     def can_extend(block: ValueBlock, last_invocation: int) -> bool:
         if block.first_return < horizon and block.last_invocation < horizon:
-            # Another write must take effect after all operations in `block`, but before the read. So the read cannot
-            # return any value from `block`.
+            # The read cannot return a value that the operations in `block` wrote. Another write must take effect after
+            # all of them and before the read, so it overwrites the value.
             return False
-        # To return one of this block's values, the read must become part of the block. The history was linearizable
-        # without the read. So it stays linearizable unless another block must now come both before and after this one
-        # (see the theorem in `fast/unique_value_registers.py`).
+        # The read joins the group (block) of operations that wrote and read its value. This makes the history invalid
+        # only if another group must now come both before and after this group. See the theorem in
+        # `fast/unique_value_registers.py`.
         return not any(
             other.first_return < last_invocation and block.first_return < other.last_invocation
             for other in blocks
@@ -249,7 +250,7 @@ def find_legal_read_values(
                 dict.fromkeys(state for state, later_return in block.links if later_return >= invoke_position)
             )
             last_value, _ = block.links[-1]
-            # A cas with an unknown outcome can extend this block, if it expects the last value of the block.
+            # A cas with an unknown outcome may have replaced `last_value`, so the read could see its new value too.
             derived = _find_values_reachable_by_cas(lifetimes, unobserved, last_value, last_invocation)
             extra_values.update((state, position) for state, position in derived.items() if can_extend(block, position))
     for state in list(extra_values):
@@ -279,10 +280,10 @@ def _find_values_reachable_by_cas(
 ) -> dict[State, int]:
     """Returns the values that cas operations with an unknown outcome could have turned `last_value` into.
 
-    For example, if `unobserved` holds cas(1, 2) and cas(2, 3), the value 1 can become 2 or 3.
+    For example, with cas(1, 2) and cas(2, 3), the value 1 can become 2 or 3.
 
-    The result also says when each value can first appear, as an event number. In the example, 3 can appear once both
-    cas operations have been invoked. The number is never less than `last_invocation`.
+    Each value maps to the earliest event number at which it can appear. That is once all cas operations that lead to
+    the value have been invoked, but not before the event `last_invocation`.
     """
     earliest: dict[State, int] = {}
     stack = [(last_value, last_invocation)]

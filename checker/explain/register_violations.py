@@ -62,10 +62,10 @@ def diagnose_register_violation(
 def _diagnose_superseded_producers(
     lifetimes: ValueLifetimes, impossible: Op, producers: Sequence[Op]
 ) -> Diagnosis | None:
-    """Looks for proof that the value which `impossible` saw had already been overwritten.
+    """Looks for proof that a read or cas (`impossible`) saw an overwritten value. Returns None if there is none.
 
-    `producers` are all the writes of that value. The proof is another update that began after all of them had returned,
-    and that returned before `impossible` began.
+    `producers` are all the writes of that value. The proof is another update that ran entirely after those writes and
+    entirely before the read or cas.
     """
     if not producers:
         return None

@@ -27,7 +27,8 @@ from . import text_formatting
 def describe_type_mismatch(model: Model, impossible_op: Op, all_ops: Sequence[Op], meter: BudgetMeter) -> str | None:
     """Describes a value that was written as one type and read back as another, or returns None if there is none.
 
-    To find out whether this is the only problem, the history is checked again with numeric strings converted.
+    The description also says if the mismatch is the only problem. To find out, the history is checked again with
+    strings such as "7" converted to integers.
     """
     if isinstance(model, EtcdModel | Versioned):
         # The responses of these models also contain version numbers. Version 6 next to a stored string "6" would look

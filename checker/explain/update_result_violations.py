@@ -48,8 +48,8 @@ def _diagnose_versioned_key(model: Versioned, impossible: Op, prefix: Sequence[O
     if impossible.f in READS or not any(map(model.is_exclusive, call.conditions)):
         return None
     if any(op.f in DELETES for op in prefix):
-        # Skip the check below, which reports two successful writes with the same condition, such as "the key does not
-        # exist". After a delete, such a condition can be true again, so both writes may be legal.
+        # The history contains a delete, so do not look for two successful writes with the same condition. For example,
+        # two writes may both require that the key does not exist, and both are legal if the key was deleted in between.
         return None
     for op in prefix:
         other = model.layout.parse_call(op)

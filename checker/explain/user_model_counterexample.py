@@ -1,9 +1,10 @@
 """Finds a minimal counterexample for a user-defined model.
 
-`minimal_counterexample.py` drops an operation only if the model declares that it is a read, or which value it writes.
-User-defined models seldom do, so the counterexample would be the whole history. This module adds two heuristics:
+To shrink a history, `minimal_counterexample.py` must know which operations are reads, or what each one writes.
+User-defined models seldom declare that, so the counterexample would be the whole history. This module adds two
+heuristics:
 
-1. It tries each function on some sample states. A function that changes no state is treated as a read.
+1. It tries each kind of operation on some sample states. A kind that changes no state is treated as a read.
 2. It drops updates with an unknown outcome that appear unrelated to the violation.
 
 A wrong guess only affects which operations are shown. The operations shown are still not linearizable together.

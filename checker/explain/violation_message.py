@@ -88,7 +88,10 @@ def _describe_contradiction(model: Model, impossible: Op, possible: PossibleStat
 
 
 def _has_only_raw_description(model: Model, possible: PossibleStates) -> bool:
-    """Checks whether the states would be printed as Python data, because a user-defined model lacks `describe`."""
+    """Checks whether the model's states in `possible` would appear in a message as raw Python data.
+
+    That happens if a state is not a string or a number, and the model does not override `describe`.
+    """
     has_composite_state = any(not isinstance(state, str | int | float) for state in possible.states)
     return has_composite_state and type(model).describe is Model.describe
 

@@ -43,9 +43,10 @@ def check_append_only_history(problem: Problem) -> Outcome:
 def _build_levels(
     problem: Problem, inserts: dict[Hashable, list[int]], reads: dict[int, _Content]
 ) -> list[list[int]] | Invalid | GaveUp:
-    """Splits the operations into alternating groups (levels) of updates and reads, in the only possible order.
+    """Splits the operations into groups (levels) that must take effect one after another.
 
-    For example, reads of [1] and [1, 2] give: append(1), the reads of [1], append(2), the reads of [1, 2].
+    Groups of updates alternate with groups of reads. For example, reads of [1] and [1, 2] give four groups: append(1),
+    the reads of [1], append(2), the reads of [1, 2].
     """
     model = problem.model
     is_set = isinstance(model, GrowOnlySet)
@@ -79,8 +80,8 @@ def _build_levels(
             for element in elements:
                 if occurrences[element] > len(inserts.get(element, ())):
                     return Invalid(problem.operations_at([*inserts.get(element, ()), read]))
-            # These inserts took effect, because their elements were read. That includes an insert that timed out, which
-            # has no return to constrain its place.
+            # These inserts must have taken effect, because their elements were read. This holds even for an insert that
+            # timed out, although its timing then has no upper bound.
             levels.append([insert for element in elements for insert in inserts[element]])
             levels.append([])  # Start a new group for the reads that follow these updates.
         levels[-1].append(read)
@@ -88,9 +89,9 @@ def _build_levels(
         previous_read = [read]
     if any(len(inserts[element]) > 1 for element in occurrences):
         return GaveUp("an element that was read was inserted by several operations")
-    # An insert whose element was never read must come after all reads, because any later read would contain the
-    # element. If such an insert timed out, it is left out, since it may never have taken effect (reduction 5 in
-    # `search/encode_operations_as_integers.py`).
+    # If an element was never read, its insert must come after all reads, since a later read would contain it. Leave out
+    # such an insert if its outcome is unknown, because it may never have taken effect.
+    # `search/encode_operations_as_integers.py` justifies this as "reduction 5".
     unread_inserts = [insert for element in inserts.keys() - occurrences.keys() for insert in inserts[element]]
     levels.append([insert for insert in unread_inserts if problem.returned[insert] != NEVER])
     return levels

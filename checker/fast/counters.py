@@ -127,10 +127,10 @@ def _find_first_read_out_of_bounds(problem: Problem, initial: int) -> int | None
 def _check_counter_with_equal_adds(problem: Problem, amount: int, add_by_old_sum: Mapping[int, int]) -> Valid | Invalid:
     """Checks the linearizability of a counter whose nonzero adds all have the same amount, such as +1.
 
-    Such adds are interchangeable, so no search is needed. Each add is linearized as late as possible.
+    Equal adds are interchangeable, so no search is needed: each add is simply applied as late as possible.
 
-    Some adds return the counter's value, which fixes their place in the order. `add_by_old_sum` lists these adds. For
-    example, the entry {5: i} means that operation i must be applied when the counter is 5.
+    The exception is an add that returned the counter's value, because that value fixes its place. `add_by_old_sum` maps
+    the counter's value just before such an add to the add's operation index.
     """
     total = problem.model.init
     order: list[int] = []
@@ -158,8 +158,8 @@ def _check_counter_with_equal_adds(problem: Problem, amount: int, add_by_old_sum
             if not reads_by_result.get(total):
                 next_add = add_by_old_sum.get(total)
                 if next_add is None and open_adds:
-                    # The counter has to advance, so apply one of the running adds. Pick the one that will return first,
-                    # because the other adds can wait longer.
+                    # The returning operation cannot take effect until another add is applied. Of the adds in progress,
+                    # pick the one that will return first, because the others can wait longer.
                     _, next_add = heappop(open_adds)
                 elif next_add is None and info_adds:
                     next_add = info_adds.popleft()
@@ -177,11 +177,14 @@ def _check_counter_with_equal_adds(problem: Problem, amount: int, add_by_old_sum
 class _CounterSweep:
     """Checks the linearizability of a counter with a breadth-first search over the events of its history.
 
-    A search state holds the counter's value, the running operations that are already linearized, and the number of
-    timed-out adds of each amount that were used. The cost depends on how many sets of adds have the same sum.
+    Each search state describes one way to linearize the operations so far. It holds:
 
-    After each event, the search keeps at most `width` ways to linearize the operations so far. If it has to drop some,
-    it may drop the only one that works. From then on it can still prove the history valid, but not invalid.
+    - The counter's value.
+    - The running operations that have already taken effect.
+    - For each amount, how many adds with an unknown outcome have taken effect.
+
+    There are many states if many different sets of adds have the same sum. The search keeps at most `width` states.
+    Once it has dropped some, it can still prove the history valid, but not invalid.
     """
 
     def __init__(self, problem: Problem, initial: int, meter: BudgetMeter, width: int) -> None:
@@ -189,9 +192,10 @@ class _CounterSweep:
         self._meter = meter
         self._width = width
         self._was_truncated = False
-        self._bits: dict[int, int] = {}  # Maps the index of each open operation to its bit in the masks.
-        # Maps each amount to the running adds of that amount. Each add is a pair (event number of its return, operation
-        # index), and the pairs are sorted.
+        # Sets of running operations are stored as bit masks. This maps each running operation's index to its bit.
+        self._bits: dict[int, int] = {}
+        # The adds in progress, grouped by amount. Each list holds (return time, operation index) pairs, earliest return
+        # first.
         self._open_adds: dict[int, list[tuple[int, int]]] = {}
         self._open_reads: dict[int, int] = {}  # Maps the index of each running read to the value that it will return.
         self._is_monotonic = all(op.value >= 0 for op in problem.operations if op.f == "add")
@@ -225,8 +229,9 @@ class _CounterSweep:
                 if (configuration[1] | configuration[2]) & bit:
                     reached.setdefault(configuration, trail)
                 else:
-                    # It is enough to try sequences of running operations that end with the one that returns now. Any
-                    # operation that would come after it is still running, and can be linearized later.
+                    # The operation that returns now must take effect, possibly after some other running operations.
+                    # There is no need to decide yet what follows it, because the remaining operations can still be
+                    # linearized later.
                     self._extend_until_linearized(index, configuration, trail, reached)
             if not reached and self._was_truncated:
                 progress = f"event {position:,} of {last_position:,}"
@@ -290,9 +295,10 @@ class _CounterSweep:
     def _extend_until_linearized(
         self, target: int, start: _Configuration, start_trail: Trail | None, reached: _Frontier
     ) -> None:
-        """Finds all ways in which the operation `target` can take effect, starting from the search state `start`.
+        """Extends a partial linearization (`start`) until it includes the operation `target`.
 
-        Other concurrent operations may take effect first. The resulting search states are added to `reached`.
+        Other running operations may take effect before `target`, so there can be several results. They are all added to
+        `reached`.
         """
         op = self._problem.operations[target]
         is_add = op.f == "add"
@@ -308,8 +314,8 @@ class _CounterSweep:
                 )
                 if successor is not None:
                     reached.setdefault(*successor)
-            # Some other adds may take effect before `target`. Adds commute, so that matters only if a running read sees
-            # those adds. So try only the sets of adds that bring the counter to the result of a running read.
+            # Choose which other adds take effect before the returning operation. Adds commute, so the choice matters
+            # only if a read sees them. So try only sets of adds that bring the counter to the result of a running read.
             wanted_sums = {result for read, result in self._open_reads.items() if not reads & self._bits[read]}
             if not wanted_sums:
                 continue
@@ -317,8 +323,8 @@ class _CounterSweep:
                 # The counter only grows, so the pending read with the smallest result must come next. For example, if
                 # reads of 3 and 5 are pending and the counter goes to 5 first, it can never be 3 again.
                 wanted_sums = {min(wanted_sums)}
-            # Each step applies some adds and then the read that sees them. Adds that no read sees before `target` need
-            # no step, because they can just as well come after `target`.
+            # Apply a set of adds, and then the read that sees them. An add that no read needs yet is left for later,
+            # because it can just as well follow the returning operation.
             pools = self._group_available_adds_by_amount(adds | target_bit, used)
             for wanted_sum in wanted_sums:
                 subsets = _iter_add_subsets_with_sum(
@@ -345,11 +351,11 @@ class _CounterSweep:
     ) -> tuple[_Configuration, Trail | None] | None:
         """Linearizes every running read whose result equals the counter's current value, and returns the new state.
 
-        Doing so at once is safe, because a read does not change the counter. This is reduction 1 in
-        `search/encode_operations_as_integers.py`.
+        It is safe to do so immediately, because a read does not change the counter (see "reduction 1" in
+        `search/encode_operations_as_integers.py`).
 
-        Returns None for a dead end. For example, if the counter only grows and is at 5, a waiting read of 3 can never
-        be linearized.
+        Returns None if a running read can no longer be linearized. For example, a counter that only grows and is at 5
+        can never give a read the result 3.
         """
         total, adds, reads, used = configuration
         for read, result in self._open_reads.items():
@@ -385,8 +391,8 @@ class _AddPool(NamedTuple):
     """A group of adds that have the same amount, such as +5, and are not linearized yet."""
 
     amount: int
-    # The adds' operation indices, in the order in which the search uses them. The add that returns first is the most
-    # urgent, so it is first in the list. Timed-out adds are last, because they can wait forever.
+    # The operation indices of the adds, in the order in which the search applies them. Adds that return earlier come
+    # first. Adds with an unknown outcome come last, because they have no deadline for taking effect.
     indices: list[int]
     completed_count: int
     # Each search state counts its timed-out adds in a tuple, with one entry per amount. This is the index of the entry
@@ -404,8 +410,8 @@ class _ReachableSums(NamedTuple):
     minimum: int = 0
     maximum: int = 0
     divisor: int = 0
-    # Bit s is set if some of the adds sum to `minimum + s`. The value 0 means that the sums are too far apart to be
-    # stored as bits.
+    # Bit s is set if some of the adds sum to `minimum + s`. If the range of sums is too wide for a bitset, no bit is
+    # set.
     bitset: int = 1
 
     def with_pool(self, pool: _AddPool) -> _ReachableSums:
@@ -419,14 +425,14 @@ class _ReachableSums(NamedTuple):
         if maximum - minimum > _MAX_BITSET_SPAN:
             bitset = 0
         remaining = len(pool.indices)
-        # Each possible sum is one bit of `bitset`, so applying an add is a left shift. Equal adds are applied in
-        # batches, to save shifts. For example, batches of 1, 2 and 4 adds can be combined into any number of adds from
-        # 0 to 7.
+        # `bitset` has one bit for each total that the adds can reach, so applying an add is a left shift. To save
+        # shifts, equal adds are applied in batches of 1, 2, 4 and so on. Any number of adds is a combination of these
+        # batches.
         bundle_size = 1
         while bitset and remaining:
             bundle_size = min(bundle_size, remaining)
-            # Shift left even for a negative amount. Bit 0 stands for the lowest sum, which already includes every
-            # negative add. So the other sums arise from leaving such adds out, which raises the sum.
+            # `bitset` holds the reachable totals, counted upward from the lowest one. That lowest total includes every
+            # negative add. Leaving out an add of -5 raises it by 5, so negative amounts shift left too.
             bitset |= bitset << bundle_size * abs(pool.amount)
             remaining -= bundle_size
             bundle_size *= 2
@@ -448,14 +454,15 @@ def _iter_add_subsets_with_sum(
 ) -> Iterator[tuple[tuple[int, ...], list[int]]]:
     """Yields each way to choose adds (counter increments or decrements) whose amounts sum to `target_sum`.
 
-    Each result is a pair: the new value of `used`, and the indices of the chosen adds. Raises `OutOfBudgetError`.
-
     Args:
         target_sum: The sum to reach.
         pools: The available adds, grouped by amount.
-        used: For each amount, how many timed-out adds are already linearized.
-        meter: The budget, which is charged for each choice that is tried.
-        grows: True if no amount is negative.
+        used: For each amount, how many adds with an unknown outcome are already linearized.
+        meter: Counts each choice that is tried, and raises `OutOfBudgetError` at its limit.
+        grows: True if the counter only grows, because no amount is negative.
+
+    Yields:
+        Pairs of (`used` updated for this choice, indices of the chosen adds).
     """
     # `reachable_sums[i]` describes the sums that the adds in `pools[i:]` can form. The recursion below uses it to
     # backtrack as soon as the remaining adds cannot reach the target.
@@ -487,8 +494,9 @@ def _iter_add_subsets_with_sum(
             if count > completed_count:
                 info_count = used_so_far[group] + count - completed_count
                 next_used = (*used_so_far[:group], info_count, *used_so_far[group + 1 :])
-            # Adds of equal amount are interchangeable, so only their number matters. Take the first ones, which return
-            # soonest (reductions 2 and 4 in `search/encode_operations_as_integers.py`).
+            # Adds of equal amount are interchangeable, so there is no need to try every subset. Always choose those
+            # that return soonest, because the others can wait. See reductions 2 and 4 in
+            # `search/encode_operations_as_integers.py`.
             yield from choose_from(pool_index + 1, missing - count * amount, next_used, chosen + indices[:count])
 
     if target_sum > 0 or not grows:
@@ -496,10 +504,7 @@ def _iter_add_subsets_with_sum(
 
 
 def _add_counts_matching_total(total: int, amount: int, max_count: int) -> list[int]:
-    """Computes how many adds of `amount` make up `total`, and returns that count in a one-element list.
-
-    The list is empty if no count from 0 to `max_count` fits.
-    """
+    """Lists each n from 0 to `max_count` for which `n * amount` equals `total`. There is at most one."""
     count, remainder = divmod(total, amount)
     if remainder or not 0 <= count <= max_count:
         return []

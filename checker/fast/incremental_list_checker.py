@@ -36,7 +36,8 @@ class _InvokedAppend(msgspec.Struct):
     returned: int | None = None
     # The element's position in the list, counted from 1. It is 0 until a read has returned the element.
     chain_length: int = 0
-    # The first read that returned the appended element. If this append later fails, that read is a violation.
+    # The first read that saw the appended element while the append was unacknowledged. If the append then fails, that
+    # read is a violation.
     first_reader: Op | None = None
 
 
@@ -47,13 +48,15 @@ class OnlineListChecker:
         self._model = model
         self.chain: list[Hashable] = list(model.init)
         self._appends: dict[Hashable, _InvokedAppend] = {}
-        # The latest invocation, as an event index, among the appends whose element some read has returned.
+        # Of the appends whose elements have been read, take the one that began last. This is the event at which it
+        # began.
         self._latest_chain_invocation = -1
         self._longest_read = len(model.init)
-        # Acknowledged appends whose element no read had seen yet. They are queued in the order of their acknowledgment.
+        # Appends that were acknowledged before any read saw their element, in the order of acknowledgment.
         self._unread_appends: deque[_InvokedAppend] = deque()
-        # These two lists are used to detect stale reads. Entry i says that element number `_chain_lengths[i]` was
-        # acknowledged at event `_chain_returns[i]`. Both lists are kept in increasing order, to allow a binary search.
+        # A read is stale if it lacks an element that was acknowledged before the read began. To detect that, these two
+        # arrays pair an element's position in the list with the event at which it was acknowledged. Both are in
+        # increasing order, to allow a binary search.
         self._chain_lengths: list[int] = []
         self._chain_returns: list[int] = []
         # Maps each running read, by the event index of its invocation, to the minimum number of elements that it must
@@ -140,7 +143,7 @@ class OnlineListChecker:
         # Reject an element that no client has appended, or that is already in the list.
         if append is None or append.chain_length:
             return False
-        # The element cannot come next if its append finished before the append of an earlier element began.
+        # Reject the element if its append finished before the append of an element ahead of it in the list began.
         if append.returned is not None and append.returned < self._latest_chain_invocation:
             return False
         self.chain.append(element)
@@ -157,11 +160,11 @@ class OnlineListChecker:
         return True
 
     def _discard_old_returns(self) -> None:
-        """Frees memory by forgetting when old appends were acknowledged. These times are kept to detect stale reads.
+        """Frees memory by discarding acknowledgment times that are no longer needed to detect stale reads.
 
-        An append is old if it was acknowledged before all running operations began, so every read from now on must see
-        it. Only one old append has to be remembered. For example, if 1, 2 and 3 are old in the list [1, 2, 3], a read
-        that contains 3 also contains 1 and 2.
+        Consider the appends that were acknowledged before all running operations began. Every read from now on must
+        contain their elements, but it is enough to check the last one. For example, in the list [1, 2, 3], a read that
+        contains 3 also contains 1 and 2.
         """
         oldest_invocation = next(iter(self._open_ops), None)
         if oldest_invocation is None:

@@ -1,15 +1,15 @@
 """Matches each element of a queue or stack with the operations that insert and remove it.
 
-An element is certainly present from the return of its insertion to the invocation of its removal. At any moment at
-which no element is certainly present, the queue or stack may be empty.
+An element is certainly present from the return of its insertion to the invocation of its removal. Outside all such
+periods, the queue or stack may be empty.
 
 The code uses these names:
 
 - put: an enqueue or a push.
 - take: a dequeue or a pop. An "empty take" found no element.
-- span: the period in which an element is certainly present. There is none if its put and take overlap.
-- gap: the time between two consecutive events. It has the number of the earlier event.
-- free gap: a gap in which the queue or stack may be empty.
+- span: the period in which an element is certainly present. An element whose put and take overlap has no span.
+- gap: the time between two consecutive events. Gap i lies between events i and i + 1.
+- free gap: a gap outside all spans.
 """
 
 from __future__ import annotations
@@ -114,9 +114,9 @@ def match_removals_with_insertions(problem: Problem, model: ElementContainer) ->
             take_start = max(invoked[take], invoked[put])
             matching.elements.append(Element(put, invoked[put], put_end, take, take_start, returned[take]))
         elif returned[put] != NEVER:
-            # Only completed insertions are kept here. If an insertion timed out and no removal returned its element,
-            # assume that the insertion never happened. This is safe: it can be deleted from any linearization, together
-            # with the timed-out removal of its element, if there is one.
+            # No removal returned this element, so keep it only if its insertion was acknowledged. An insertion with an
+            # unknown outcome can be assumed not to have happened. If a timed-out removal took its element, deleting
+            # both operations from a linearization leaves it legal.
             matching.elements.append(Element(put, invoked[put], returned[put]))
     matching.info_takes.sort(key=invoked.__getitem__)
     return matching
@@ -129,7 +129,8 @@ def _check_duplicate_take(problem: Problem, model: ElementContainer, takes: list
     be correct, and this algorithm gives up.
     """
     value = freeze(problem.operations[takes[0]].result)
-    # The caller stopped at the second removal, and may not have seen every insertion. So scan all operations.
+    # Search the whole history for insertions of the value. The caller stopped scanning when it saw the value removed
+    # twice, so it may have missed some.
     indexed_ops = problem.iter_with_budget(enumerate(problem.operations))
     puts = [index for index, op in indexed_ops if op.f == model.puts and freeze(op.value) == value]
     if len(puts) > 1:
@@ -140,11 +141,12 @@ def _check_duplicate_take(problem: Problem, model: ElementContainer, takes: list
 def assign_elements_to_indeterminate_removals(
     problem: Problem, matching: Matching, deadlines: dict[int, int]
 ) -> Matching:
-    """Guesses which element each timed-out (indeterminate) dequeue or pop removed.
+    """Guesses which element each timed-out (indeterminate) dequeue or pop removed, and returns a new `Matching`.
 
-    Some elements must have been removed, although no completed operation returned them. Each has a deadline by which it
-    must be gone, and `deadlines` holds it under the index of the element's insertion. The element with the earliest
-    deadline goes to the timed-out removal that was invoked first, and so on.
+    Some elements must be gone by a deadline, although no completed operation returned them. The earliest timed-out
+    removal is assumed to have taken the element with the earliest deadline, and so on.
+
+    `deadlines` maps the index of an insertion to the deadline of its element.
     """
     needing_take = [element for element in matching.elements if element.put in deadlines]
     needing_take.sort(key=lambda element: deadlines[element.put])
@@ -204,16 +206,17 @@ def sort_elements_by_presence_start(elements: Iterable[Element]) -> list[Element
 
 
 def find_elements_keeping_queue_nonempty(elements: Sequence[Element], start: int, end: int) -> list[Element]:
-    """Returns a smallest set of elements that proves that the queue or stack was never empty from `start` to `end`.
+    """Returns as few elements as possible such that at least one is present at all times from `start` to `end`.
 
-    The caller must already know that some element is present at every moment of this period.
+    They show that the queue or stack was never empty in this period. The caller must already know that this is so.
     """
     candidates = sort_elements_by_presence_start(elements)
     cover: list[Element] = []
     next_candidate = 0
     while start < end:
-        # This is the greedy algorithm for covering an interval, which is optimal. Of the elements that are certainly in
-        # the queue or stack at `start`, pick the one that stays longest. Then continue from the time when it may leave.
+        # Cover the period from `start` to `end` greedily, which needs the fewest elements. Of the elements that are
+        # certainly present at `start`, pick the one that stays longest. Then move `start` to the invocation of that
+        # element's removal.
         longest: Element | None = None
         while next_candidate < len(candidates) and candidates[next_candidate].put_end <= start:
             if longest is None or candidates[next_candidate].take_start > longest.take_start:

@@ -1,12 +1,14 @@
 """Checks the linearizability of a lock that only its holder may release, by sorting its critical sections.
 
 A critical section is one client's operations from acquiring the free lock to releasing it. No other client's operation
-can succeed in between. Each client's operations are sequential, or else the algorithm gives up. So finding a
-linearization means finding an order of the critical sections.
+can succeed in between. So finding a linearization means finding an order of the critical sections.
 
-Section A must precede section B if A's acquire returned before B's release was invoked. These two events are the
-earliest return in A and the latest invocation in B. The history is linearizable if and only if no two sections must
-each precede the other. This is the theorem of Gibbons & Korach 1997, which is proved in `unique_value_registers.py`.
+Section A must precede section B if A's acquire returned before B's release was invoked. The history is linearizable if
+and only if no two sections must each precede the other. This is the theorem of Gibbons & Korach 1997, which is proved
+in `unique_value_registers.py`.
+
+The algorithm gives up if a client's operations overlap. So a section's acquire always returns first, and its release is
+always invoked last.
 """
 
 from __future__ import annotations
@@ -32,10 +34,10 @@ class _CriticalSection(msgspec.Struct):
 
     @property
     def zone_key(self) -> tuple[int, bool]:
-        """Returns a sort key that puts the lock's critical sections into chronological order.
+        """Returns the key by which the lock's critical sections are sorted into a candidate linearization.
 
-        If the sorted order violates real time, then every other order does too, so only the sorted order needs
-        checking. `unique_value_registers.py` sorts by the same key, and explains why.
+        If any order of the sections respects real time, then this order does. So no other order needs checking. The
+        proof is in `unique_value_registers.py`.
         """
         return min(self.earliest_return, self.latest_invocation), self.earliest_return < self.latest_invocation
 
@@ -89,8 +91,8 @@ def _split_into_critical_sections(
     for index in holder_ops:
         is_info = problem.returned[index] == NEVER
         if problem.operations[index].f == "acquire":
-            # Assume that an acquire with an unknown outcome never took effect. Holding the lock could only block other
-            # clients. This client does not need the lock either, because it has no later operation.
+            # Assume that an acquire with an unknown outcome never took effect. Its client has no later operation that
+            # needs the lock, so holding the lock could only block other clients.
             if is_info:
                 continue
             if hold_count and not reentrant:

@@ -55,22 +55,25 @@ def check_fifo_queue_history(problem: Problem) -> Outcome:
     )
     if isinstance(outcome, Valid):
         return outcome
-    # The check above gave the most urgent missing element to the earliest timed-out dequeue, and so on. A dequeue that
-    # starts early enough for one element also does so for every less urgent element. So by Hall's marriage theorem,
-    # this greedy choice works if any choice does. The argument holds only if no dequeue found the queue empty.
+    # The check above guessed which elements the timed-out dequeues removed. It paired the earliest dequeue with the
+    # element that had to leave first, and so on.
+    #
+    # If no dequeue found the queue empty, no other pairing can do better. A dequeue that starts in time for one element
+    # is also in time for all that may leave later, so Hall's marriage theorem applies.
     if not matching.empty_takes:
-        # Too few timed-out dequeues began early enough to account for the elements that vanished. Do not report the
-        # conflicting operations in `outcome`, because they depend on a guess about which dequeue removed which element.
+        # Some elements vanished, and the timed-out dequeues cannot have removed them all in time. Report no conflicting
+        # operations, because those in `outcome` depend on a guess about which dequeue removed which element.
         return Invalid()
     return GaveUp("indeterminate dequeues may have removed the missing elements")
 
 
 def _find_dequeue_deadlines(problem: Problem, matching: Matching) -> dict[int, int]:
-    """Finds the elements that only an indeterminate dequeue can have removed, and by when each must have been gone.
+    """Returns a deadline for each element that must have left the queue although no dequeue returned it.
 
-    For example, if a was enqueued before b, and b was dequeued, then a must be gone when that dequeue returns. The same
-    holds if a dequeue found the queue empty after a was enqueued. The result maps the index of each such enqueue to its
-    deadline.
+    For example, if X was enqueued before Y, then X must be gone when the dequeue of Y returns. X must also be gone when
+    a later dequeue finds the queue empty.
+
+    The result maps the index of the element's enqueue to the deadline, which is an event number.
     """
     # A pair (start, end) means that every element enqueued before `start` must have left the queue by `end`. For
     # example, if X was dequeued, all elements enqueued before X must be gone when the dequeue of X returns.
@@ -93,14 +96,14 @@ def _linearize_queue_operations(problem: Problem, matching: Matching) -> Valid |
     empty_take_gaps = linearize_removals_that_found_empty(problem, matching)
     if isinstance(empty_take_gaps, Invalid):
         return empty_take_gaps
-    # Split the elements at each moment at which a dequeue found the queue empty. No element is certainly in the queue
-    # at such a moment. So each element either can be dequeued before the moment, or can be enqueued after it.
+    # Cut the history into segments, at each moment at which a dequeue found the queue empty. These moments were chosen
+    # so that every element can either be dequeued before the cut, or be enqueued after it.
     gaps = sorted(set(empty_take_gaps.values()))
     segments: list[list[Element]] = [[] for _ in range(len(gaps) + 1)]
     for element in matching.elements:
-        # An element goes before a moment if it was certainly enqueued by then. Any element that must precede it in FIFO
-        # order was then certainly enqueued too, and also goes before the moment. So the split never breaks FIFO order,
-        # and each empty dequeue can choose its moment independently of the others.
+        # The history is cut wherever the queue was found empty. Put an element before a cut if it was certainly
+        # enqueued by then. Any element that must be ahead of it in the queue was then certainly enqueued too. So the
+        # cuts keep FIFO order, and can be chosen independently of each other.
         segments[bisect_left(gaps, element.put_end)].append(element)
     # Event i gets the time 2 * i, so that 2 * i + 1 can stand for the moment between events i and i + 1.
     points = [(2 * gap + 1, _EMPTY_TAKE, 0, take) for take, gap in empty_take_gaps.items()]
@@ -113,13 +116,15 @@ def _linearize_queue_operations(problem: Problem, matching: Matching) -> Valid |
             return Invalid(problem.operations_at(list_operation_indices_of_elements(order)))
         for element in order:
             rank += 1
-            # Each enqueue takes effect as early as possible: once it has been invoked and the previous enqueue has
-            # taken effect. This is never after it returned, or FIFO order would have put the element further ahead.
+            # Each enqueue takes effect as soon as it has been invoked and the previous enqueue has taken effect. That
+            # time is never after its return, because `order` puts no element behind one whose enqueue began after that
+            # return.
             put_point = max(put_point, 2 * element.put_start)
             points.append((put_point, _PUT, rank, element.put))
             if element.take is not None:
-                # A dequeue takes effect once it has been invoked, its element is enqueued, and the previous dequeue has
-                # taken effect. This is never after it returned, or FIFO order would have put the element further ahead.
+                # Each dequeue takes effect as soon as it has been invoked, its element is enqueued, and the previous
+                # dequeue has taken effect. That time is never after its return, because `order` puts no element behind
+                # one whose dequeue began after that return.
                 take_point = max(take_point, put_point, 2 * element.take_start)
                 points.append((take_point, _TAKE, rank, element.take))
     points.sort()
@@ -130,8 +135,8 @@ def _order_elements_fifo(elements: list[Element]) -> list[Element] | tuple[Eleme
     """Returns the elements in an order in which they could have passed through a FIFO queue.
 
     Element A must precede element B if A's enqueue ends before B's enqueue starts. The same holds for their dequeues.
-    These times are the tightened bounds that `Element` stores. An element that is never dequeued counts as dequeued
-    after the end of the history.
+    `Element` defines these start and end times. An element that is never dequeued counts as dequeued after the end of
+    the history.
 
     If there is no valid order, returns a tuple of two elements that must each precede the other.
     """
@@ -184,10 +189,11 @@ def check_unordered_queue_history(problem: Problem) -> Outcome:
         if matching.info_takes:
             return GaveUp("indeterminate dequeues may have removed the missing elements")
         return empty_take_gaps
-    # Event i gets the time 2 * i, so that 2 * i + 1 can stand for the moment between two events.
-    # If an element is enqueued and dequeued at the same time, the enqueue sorts first.
-    # Timed-out dequeues are left out. Removing an element can only help a dequeue that found the queue empty, and all
-    # of those already have a legal moment.
+    # Build the linearization without the timed-out dequeues. They would be needed only to empty the queue, and every
+    # dequeue that found it empty is already explained.
+    #
+    # Event i gets the time 2 * i, so that 2 * i + 1 can stand for the moment between two events. If an element is
+    # enqueued and dequeued at the same time, the enqueue sorts first.
     points = [(2 * gap + 1, take, _EMPTY_TAKE, take) for take, gap in empty_take_gaps.items()]
     for element in matching.elements:
         # Enqueue as late and dequeue as early as possible, so that the queue really is empty at each moment that was

@@ -60,9 +60,9 @@ def check_stack_history(problem: Problem) -> Outcome:
     outcome = _linearize_stack_operations(problem, matching)
     if not matching.info_takes or isinstance(outcome, Valid):
         return outcome
-    # The check above assumed that no timed-out pop took effect, but these pops may have removed any element. So leave
-    # out each element that no completed pop returned, and check again. Leaving out elements never makes a valid history
-    # invalid, so a violation that remains is real.
+    # The check above ignored the timed-out pops, which may have removed any element. So check again, using only the
+    # elements that a successful pop returned. Leaving out elements never makes a valid history invalid, so a violation
+    # that remains is real.
     outcome = _linearize_stack_operations(problem, matching.without_untaken_elements())
     if isinstance(outcome, Invalid):
         return outcome
@@ -99,9 +99,9 @@ def _guess_pop_deadlines(matching: Matching) -> dict[int, int]:
 
 def _linearize_stack_operations(problem: Problem, matching: Matching) -> Valid | Invalid:
     """Builds a linearization of a stack's history, or returns Invalid with the operations that conflict."""
-    # First choose a time for each pop that found the stack empty. It must be a moment during that pop at which no
-    # element is certainly on the stack. Any such moment works, because the history can be split there (see
-    # `_split_into_components`).
+    # First, give each pop that found the stack empty a moment at which the stack could have been empty. Any such moment
+    # during the pop will do. The elements before and after that moment can be ordered independently, as
+    # `_split_into_components` shows.
     empty_take_gaps = linearize_removals_that_found_empty(problem, matching)
     if isinstance(empty_take_gaps, Invalid):
         return empty_take_gaps
@@ -112,15 +112,15 @@ def _linearize_stack_operations(problem: Problem, matching: Matching) -> Valid |
 
 
 def _build_witness(matching: Matching, stack_ops: list[_StackOp], empty_take_gaps: dict[int, int]) -> list[int]:
-    """Completes the order of pushes and pops in `stack_ops` to a linearization of the whole history.
+    """Returns a linearization of a stack's whole history, as a list of operation indices.
 
-    Two kinds of operations are still missing:
+    `stack_ops` already has most pushes and pops in order. This function inserts the rest:
 
     - Pops that found the stack empty.
     - A push and a pop of the same element that overlap in time.
     """
-    # Each entry is (linearization time, tie-breaker, operation index). Operations take effect as early as possible.
-    # Times are doubled event numbers, so that an odd time can stand for the moment between two events.
+    # Each entry is (time of effect, order of insertion into this list, operation index). Every operation gets the
+    # earliest possible time. Event i has the time 2 * i, so that 2 * i + 1 can stand for the moment between two events.
     points: list[tuple[int, int, int]] = []
     empty_pops = sorted(((gap, take) for take, gap in empty_take_gaps.items()), reverse=True)
     point = 0
@@ -144,7 +144,7 @@ def _build_witness(matching: Matching, stack_ops: list[_StackOp], empty_take_gap
         points.append((point, len(points), take))
     for element in matching.elements:
         if element.put_end >= element.take_start:
-            # An element that is never popped has its `take_start` after all events, so it cannot get here.
+            # This element's push overlaps its pop, so the pop must exist.
             assert element.take is not None
             # At this moment, both the push and the pop are running. Place the pop directly after the push. That leaves
             # the stack unchanged, so it fits into any linearization of the other elements.
@@ -206,8 +206,9 @@ def _order_few_elements_lifo(elements: list[Element], order: list[_StackOp]) -> 
 def _find_lifo_counterexample(elements: list[Element]) -> tuple[Element, ...]:
     """Returns a small subset of the elements that is enough to violate last-in, first-out order.
 
-    The subset alone keeps the stack non-empty for some period. So one element would have to stay at the bottom for that
-    whole period. But each element was pushed too late or popped too early for that.
+    The elements of the subset keep the stack non-empty for some period. A bottom element can leave only by emptying the
+    stack, so one element must be present for the whole period. But each of them was pushed too late or popped too
+    early.
     """
     for component in _split_into_components(elements):
         if len(component) == len(elements):
@@ -228,21 +229,20 @@ def _find_bottom_element(component: list[Element]) -> Element | None:
     # qualifies, there is no linearization.
     start = component[0].put_end
     end = max(element.take_start for element in component)
-    # If several elements qualify, any one can be the bottom. A linearization stays legal when that element is left out.
-    # Its push and pop then fit around the rest, because all other pushes return after its push begins, and all other
-    # pops begin before its pop returns.
+    # If several elements could be the bottom one, the choice does not matter. Take any linearization, and move the
+    # chosen element's push to the front and its pop to the end. The stack operations stay legal. Real time is respected
+    # too, because that push begins before any other push returns, and that pop returns after every other pop begins.
     return next((element for element in component if element.put_start < start and element.take_end > end), None)
 
 
 def _split_into_components(elements: Sequence[Element]) -> list[list[Element]]:
-    # Suppose that there is a moment at which no element is certainly on the stack. The elements before that moment and
-    # the elements after it can then be checked separately. To see why, take any linearization, and move the pushes and
-    # pops of the earlier elements to the front:
+    # Start a new group at each moment at which the stack could be empty. The groups can be checked separately, because
+    # any linearization can be rearranged to handle the earlier group first:
     #
-    # - Each of the two parts is legal, because a legal stack history stays legal when elements are left out.
-    # - The parts are legal one after the other, because the first part ends with an empty stack.
-    # - Real time is respected. Every operation of the first part begins before that moment, and every operation of the
-    #   second part returns after it.
+    # - Each group is legal alone, because a stack history stays legal when elements are left out.
+    # - The earlier group leaves the stack empty, so the later group can follow it.
+    # - Real time is respected. All operations of the earlier group begin before that moment, and all operations of the
+    #   later group return after it.
     components: list[list[Element]] = []
     end = -1
     for element in elements:
@@ -305,10 +305,10 @@ class _RemainingElements:
         return open_pushes
 
     def find_components(self, first_rank: int, end_gap: int) -> list[_Component]:
-        """Splits stack elements into groups that can be ordered independently of each other.
+        """Splits the remaining stack elements into groups that can be ordered independently of each other.
 
-        A group ends as soon as no element is certainly on the stack. The scan starts at the element with index
-        `first_rank`. It stops at the time interval with index `end_gap`.
+        A new group starts wherever the stack could be empty. Only a part of the history is split: from the element with
+        index `first_rank` up to the time `end_gap`.
         """
         components = []
         while self._start_gaps[first_rank] < end_gap:
@@ -331,7 +331,7 @@ class _RemainingElements:
         return rank
 
     def list_members(self, component: _Component, limit: int) -> list[Element]:
-        """Returns the first `limit` elements of `component`, a group that together keeps the stack non-empty."""
+        """Returns up to `limit` elements of a group, in the order in which their pushes returned."""
         rank, end_gap = component
         members: list[Element] = []
         while self._start_gaps[rank] < end_gap and len(members) < limit:
@@ -349,10 +349,10 @@ class _RemainingElements:
         return None
 
     def remove_bottom(self, bottom: int, component: _Component) -> list[_Component]:
-        """Removes the bottom element from a group of stack elements, and returns the rest as new groups.
+        """Removes the bottom element from a group of stack elements, and splits the rest where the stack can be empty.
 
-        For example, suppose that Y is pushed and popped on top of X, and then Z is. Without X, the stack is empty
-        between Y and Z. So Y and Z become separate groups.
+        For example, take push X, push Y, pop Y, push Z, pop Z, pop X. Without X, the stack is empty between Y and Z. So
+        the result is two groups, one with Y and one with Z.
         """
         first_rank, end_gap = component
         previous_rank, next_rank = self._previous[bottom], self._next[bottom]
@@ -382,7 +382,7 @@ class _SpanCountTree:
             self._minima[node] = min(self._minima[2 * node], self._minima[2 * node + 1])
 
     def remove_span(self, start_gap: int, end_gap: int) -> None:
-        """Records that one element fewer is on the stack in the time intervals `start_gap` to `end_gap - 1`."""
+        """Subtracts 1 from the counts at the indices `start_gap` to `end_gap - 1`, because an element was removed."""
         minima, offsets = self._minima, self._offsets
         left, right = start_gap + self._leaf_count, end_gap + self._leaf_count
         boundary_leaves = (left, right - 1)
@@ -418,8 +418,8 @@ class _SpanCountTree:
         while ancestor > 1:
             ancestor >>= 1
             ancestor_offset += offsets[ancestor]
-        # Each leaf of this segment tree counts the elements on the stack at one time. To find the next leaf with the
-        # count 0, first move right until a subtree has the minimum 0.
+        # Each leaf of this segment tree holds the stack's minimum depth at some moment. Move right until reaching a
+        # subtree that contains a leaf with depth 0.
         while minima[node] + ancestor_offset:
             while node & 1:  # An odd node is a right child and has no right sibling, so climb to its parent.
                 node >>= 1

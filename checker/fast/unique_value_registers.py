@@ -55,13 +55,14 @@ class Blocks(NamedTuple):
     block: Column
     # The value's depth in its cas chain. For write(1), cas(1, 2), value 1 has depth 0 and value 2 has depth 1.
     link: Column
-    # The remaining arrays are indexed by block number. Block 0 starts with the register's initial value, and every
-    # other block starts with a write.
+    # The remaining arrays have one entry per block. A block is a write with the reads and cas operations that depend on
+    # it. In block 0, the register's initial value takes the place of the write.
     earliest_return: Column
     latest_invocation: Column
     earliest_return_op: Column
     latest_invocation_op: Column
-    # The indices of the plain writes. `roots[i]` is the first operation of the group (block) with number i + 1.
+    # The indices of all writes other than cas operations. `roots[i]` starts block i + 1, since block 0 belongs to the
+    # initial value.
     roots: Column
 
 
@@ -108,12 +109,12 @@ def index_writers_and_readers(arrays: ProblemArrays, blocks: Blocks, initial_val
 
 
 def follow_cas_chains(arrays: ProblemArrays, blocks: Blocks, initial_value: int, evidence: Column) -> int:
-    """Groups each write with the reads and cas operations that depend on it, and stores the groups in `blocks`.
+    """Groups each write with the reads and cas operations that depend on it, and stores the result in `blocks`.
 
-    For example, write(1), read 1, cas(1, 2), read 2 form one group. The initial value counts as a write.
+    For example, write(1), read 1, cas(1, 2), read 2 form one block. The initial value counts as a write.
 
-    Returns `_INCONSISTENT` if it finds a violation, `_SEVERAL_PRODUCERS` if an observed value was written twice, and
-    otherwise `_CONSISTENT`.
+    Returns `_INCONSISTENT` for a violation, and `_SEVERAL_PRODUCERS` if a value that was read or compared has more than
+    one write. Otherwise returns `_CONSISTENT`.
     """
     status = index_writers_and_readers(arrays, blocks, initial_value, evidence)
     if status != _CONSISTENT:
@@ -168,28 +169,35 @@ def follow_cas_chains(arrays: ProblemArrays, blocks: Blocks, initial_value: int,
 def check_register_with_unique_values(arrays: ProblemArrays, *, witness: bool = False) -> OrderFound | Refuted | GaveUp:
     """Checks the linearizability of a register with unique values, using the Gibbons-Korach algorithm.
 
-    Gives up at once if an observed value has several writers, if an indeterminate operation remains, or if an operation
-    is not a plain read, write or cas (see `ProblemArrays.has_assignment_form`).
+    Gives up at once in these cases:
+
+    - An observed value was written by several operations.
+    - An operation has an unknown outcome.
+    - An operation is not a plain read, write or cas (see `ProblemArrays.has_assignment_form`).
     """
     blocks = group_operations_by_cas_chain(arrays)
     if not isinstance(blocks, Blocks):
         return blocks
-    # Put the blocks (each a write with its reads and cas operations) in order. A block's sort key is the smaller of two
-    # times: its earliest return and its latest invocation. On a tie, a block whose operations all overlap goes first.
-    # Gibbons & Korach call that a "backward zone".
+    # Build a candidate linearization by sorting the blocks. A block is a write with the reads and cas operations that
+    # depend on it. It is sorted by its earliest return or its latest invocation, whichever comes first. On a tie, a
+    # block whose operations all overlap goes first (a "backward zone" in Gibbons & Korach).
     zone_starts = np.minimum(blocks.earliest_return, blocks.latest_invocation)
     is_forward_zone = blocks.earliest_return < blocks.latest_invocation
     order = np.argsort(2 * zone_starts + is_forward_zone, kind="stable")
-    # Only the sorted order of the blocks needs checking. Suppose that it puts block A before block B, although B's
-    # earliest return precedes A's latest invocation. A's sort key is at most B's, so it must be A's earliest return.
-    # That return then precedes B's latest invocation too. So each block must precede the other, and no order works.
+    # If the sorted order violates real time, then so does every other order. Suppose that the group of operations A is
+    # sorted before the group B, but B's first return precedes A's last invocation.
+    #
+    # 1. Groups are sorted by their first return or last invocation, whichever is earlier.
+    # 2. A's last invocation is too late to have put A first, so A's first return did.
+    # 3. A's first return therefore precedes B's last invocation. So each group must precede the other.
     invocations = blocks.latest_invocation[order]
     conflicts = np.flatnonzero(blocks.earliest_return[order[1:]] < np.maximum.accumulate(invocations)[:-1])
-    # Two blocks always suffice as evidence, because any cycle of "must precede" contains a cycle of two:
+    # To show a violation, it is enough to report two groups of operations that must each precede the other. Any longer
+    # cycle contains such a pair:
     #
-    # 1. Let A be the block in the cycle with the latest invocation, and let the cycle continue A, B, C.
-    # 2. B must precede C, so an operation of B returned before C's latest invocation.
-    # 3. A's latest invocation is no earlier than C's, so B must also precede A.
+    # 1. Let A be the group whose last invocation is the latest in the cycle. A must precede some B, and B some C.
+    # 2. B must precede C, so an operation of B returned before C's last invocation.
+    # 3. That return also comes before A's last invocation, so B must precede A. The pair is A and B.
     if len(conflicts):
         later = conflicts[0] + 1
         earlier = int(np.argmax(invocations[:later]))
@@ -203,10 +211,10 @@ def check_register_with_unique_values(arrays: ProblemArrays, *, witness: bool = 
 
 
 def group_operations_by_cas_chain(arrays: ProblemArrays) -> Blocks | Refuted | GaveUp:
-    """Groups the operations into blocks: a write, the cas operations that build on it, and the reads of their values.
+    """Groups each write with the reads and cas operations that depend on it. Each group is called a block.
 
-    Returns Refuted if the operations within one block contradict each other. The order of the blocks is not checked
-    here.
+    For example, write(1), read 1, cas(1, 2), read 2 is one block. Returns Refuted if the operations within a block
+    contradict each other. The order of the blocks is not checked here.
     """
     if not arrays.has_assignment_form:
         return GaveUp("some operation is not a plain read, write or cas")
@@ -264,13 +272,13 @@ def _insert_noops(arrays: ProblemArrays, order: Int64Array, noops: Int64Array) -
     Then X returned before Y began, so `order` already has Y after X.
     """
     by_return = np.argsort(arrays.returned[order], kind="stable")
-    # `prefix_lengths[k]` is the length of the shortest prefix of `order` that holds the first k operations to return.
-    # An operation that was invoked after exactly k returns can be inserted right after that prefix.
+    # Consider the k operations that return earliest. All of them lie within the first `prefix_lengths[k]` entries of
+    # `order`. So an operation that was invoked after exactly k returns can be inserted right after those entries.
     prefix_lengths = np.concatenate([[0], np.maximum.accumulate(by_return + 1)])
     earlier_return_counts = np.searchsorted(arrays.returned[order][by_return], arrays.invoked[noops])
     indices = np.concatenate([order, noops])
     primary_keys = np.concatenate([np.arange(1, len(order) + 1), prefix_lengths[earlier_return_counts]])
-    # No-ops that go to the same place are sorted by invocation, which keeps them in real-time order.
+    # If several operations are inserted at the same position, sort them by invocation to respect real time.
     secondary_keys = np.concatenate([np.full(len(order), -1, np.int64), arrays.invoked[noops]])
     merged: Int64Array = indices[np.lexsort((secondary_keys, primary_keys))]
     return merged
