@@ -97,8 +97,9 @@ class FastHistoryBuilder:
         self._last_index = -1
         self._open_rows: dict[int, int] = {}  # The row of each process's pending operation.
         self._skipped = IgnoredTally()
-        # True if a failed or indeterminate operation completed with a list that differs from its argument. If the
-        # history turns out to use [key value] pairs, only the slower general reader can split that list.
+        # True if a failed or indeterminate operation completed with a list other than its argument. That list may turn
+        # out to be a [key value] pair. This parser cannot separate the key from the value there, so it would have to
+        # fall back to the slower parser.
         self._has_differing_list_value = False
 
     def add_events(self, events: Sequence[FastEvent], lines: Iterable[int]) -> None:
@@ -207,7 +208,8 @@ class FastHistoryBuilder:
         code = self._builder.names.get(f)
         if code is None:
             if f.startswith(":"):
-                # A name such as ":read" must become "read". Only the general reader does that, so fall back to it.
+                # A name such as ":read" must become "read". This fast parser cannot do that, so fall back to the slower
+                # one.
                 raise FastPathError
             code = self._builder.intern_function(f)
         return code

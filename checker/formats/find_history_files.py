@@ -68,7 +68,7 @@ def list_unread_files(path: Path, files_read: list[Path]) -> list[Ignored]:
 
 
 def _summarize_client_files(files: list[Path]) -> Ignored:
-    """Summarizes unread files of the same name in the client folders as one entry, such as `client-*/notes.txt`."""
+    """Returns one report entry, such as `client-*/notes.txt`, for skipped files that share a name."""
     if len(files) == 1:
         folder = files[0].parent.name
     else:

@@ -130,14 +130,15 @@ def _decode_edn_lines(lines: Sequence[str]) -> list[FastEvent]:
 
 
 def _decode_simple_lines(lines: Sequence[str]) -> list[FastEvent]:
-    """Translates EDN lines to JSON by quoting keywords and symbols and inserting colons and commas, then decodes them.
+    """Parses lines of simple EDN by rewriting them as JSON and decoding the JSON.
 
-    Unusual EDN turns into invalid JSON, which raises `FastPathError`. String literals must not be changed, so they are
-    replaced with zero bytes during the translation.
+    For example, `{:f :read, :value 1}` becomes `{"f":"read","value":1}`. Unusual EDN turns into invalid JSON, which
+    raises `FastPathError`.
     """
     if not lines:
         return []
     segments = "\n".join(lines).split('"')  # The odd-numbered segments are the contents of strings.
+    # Strings must stay unchanged. So a zero byte stands in for each string, and the strings are put back at the end.
     # `_SYMBOLS` has a capture group, so `split` keeps its matches, the EDN keywords and symbols, at the odd indices.
     pieces = _SYMBOLS.split("\0".join(segments[::2]))
     pieces[1::2] = map(_symbols_to_json, pieces[1::2])
@@ -150,15 +151,15 @@ def _symbols_to_json(text: str) -> str:
     """Translates a match of `_SYMBOLS` to JSON. For example, `, :type :ok` becomes `,"type":"ok"`."""
     symbols = text.strip("{, ").split(" ")
     if text[0] not in "{,":
-        # In an event such as `{:f :read, :value nil}`, every field name comes after a brace or a comma. This text
-        # starts with neither, so it holds only values.
+        # A field name always comes after a brace or a comma, as in `{:f :read, :value nil}`. `text` starts with neither
+        # character, so its symbols are values and not field names.
         json_values = ",".join(_JSON_CONSTANTS.get(symbol, f'"{symbol}"') for symbol in symbols)
         if text[-1] == " ":
             json_values += ","
         return json_values
     if not symbols[0].startswith(":"):
-        # Field names start with a colon, and this symbol does not. So it is an item of a list, such as `nil` in the
-        # list `[1, nil]`.
+        # A symbol after a comma is either a field name or a list item, such as `nil` in `[1, nil]`. This symbol has no
+        # leading colon, so it is a list item.
         return text.replace(" ", "")
     field_name = symbols[0][1:]
     values = symbols[1:]
@@ -186,8 +187,8 @@ _KV_LOG_MAX_LINE_BYTES = 4096
 def write_edn(history: History, file: BinaryIO) -> list[str]:
     """Writes the history as EDN with one event per line, as Jepsen's tools expect.
 
-    Keys are written as Jepsen's [key value] pairs if Splitbrain would recognize the pairs when it loads the file.
-    Otherwise each key is written in a separate `:key` field.
+    Keys are written in Jepsen's style, as in `:value [key value]`. If Splitbrain could not read such pairs back as keys
+    and values, a separate `:key` field is used instead.
     """
     keys_as_pairs = can_write_as_key_value_pairs(history)
     field_order = dict.fromkeys(("index", "time", "type", "process", "f", "key", "value"))
@@ -347,7 +348,7 @@ def _split_event_fields(text: str) -> tuple[str, str, Any, str | None]:
     """Splits the text of a logged event into its type, function, value and error message.
 
     Jepsen separates the fields with tabs, which never occur inside a value. Some logs have spaces instead. In those,
-    any text after the value is taken as the error message.
+    any text after the value of a `fail` or `info` event is taken as the error message.
 
     Raises `ValueError` or `EdnError` if the text is malformed.
     """
@@ -374,9 +375,11 @@ def write_history_txt(history: History, file: BinaryIO) -> list[str]:
 def write_jepsen_log(history: History, file: BinaryIO) -> list[str]:
     """Writes a Jepsen log, and returns messages about the information that is lost.
 
-    A register history is adapted for Porcupine's tests, which read such logs. Those tests assume that a failed cas
-    found a different value, and would treat any other failed operation as still pending. So the only failures written
-    are those of a cas that reported the value it found.
+    A register history is adapted for Porcupine's tests, which read such logs. Failed operations are left out, because
+    those tests would treat them as still pending.
+
+    A failed cas is different: the tests assume that it found an unexpected value. So a failed cas is kept if its error
+    reports the value that it found.
     """
     prefix = "INFO  jepsen.util - "
     register = Register()

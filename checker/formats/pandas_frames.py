@@ -59,7 +59,7 @@ def to_frame(history: History) -> Any:
 
 
 def from_frame(frame: Any) -> History:
-    """Reads a history from a data frame. Raises `HistoryError`, with the row number (from 1) as the line.
+    """Reads a history from a data frame. Raises `HistoryError`, whose line number is the faulty row, counted from 1.
 
     Three layouts are accepted:
 

@@ -98,9 +98,9 @@ def _partition_to_json(partition: PagePartition, page_positions: dict[int, int])
 
 
 def _find_longest_partial_linearizations(partials: Sequence[Sequence[dict[str, Any]]]) -> dict[str, int]:
-    """Maps each operation's index to the index of the longest partial linearization that contains the operation.
+    """Maps each operation's index to the index of the longest entry of `partials` that contains the operation.
 
-    `partials` must be sorted with the longest first.
+    Each entry is a legal order of some of the operations. The entries must be sorted with the longest first.
     """
     longest: dict[int, int] = {}
     for number, partial in enumerate(partials):
@@ -112,8 +112,8 @@ def _find_longest_partial_linearizations(partials: Sequence[Sequence[dict[str, A
 def write_porcupine_json(history: History, file: BinaryIO) -> list[str]:
     """Writes the history as the JSON data of a Porcupine visualization. Raises `HistoryError` if that is not possible.
 
-    Each operation is also stored in full in its metadata, as JSON, so no information is lost. Failed operations appear
-    on the page too; only a program that reads the metadata can tell that they had no effect.
+    Each operation is also stored in full in its metadata, so no information is lost. The visualization includes failed
+    operations. Only a program that reads the metadata can tell that they had no effect.
     """
     operations_by_key: dict[Any, list[PageOperation]] = {}
     for op in history:

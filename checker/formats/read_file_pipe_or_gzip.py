@@ -27,7 +27,10 @@ _WIDE_ENCODING = re.compile(
 
 
 class Source:
-    """Bytes that can be read any number of times. All limits apply to the unpacked bytes."""
+    """Input bytes that can be read any number of times. Gzip input is decompressed as it is read.
+
+    The limit on line length applies to the decompressed bytes.
+    """
 
     def __init__(self, data: str | Path | bytes) -> None:
         """Takes the path of a file, or the bytes themselves. Raises `OSError` and `HistoryError`.

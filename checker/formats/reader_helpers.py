@@ -99,9 +99,11 @@ def unwrap_jepsen_independent_transaction(value: Any) -> Any:
 def pair_invocations_with_completions(events: NumberedEvents) -> History:
     """Pairs invocations with completions and returns the history. Raises `HistoryError` if the events do not pair up.
 
-    If the first event is a completion, all events must be completions, as is common in hand-written examples. The start
-    times are then unknown, so all operations are treated as concurrent. Transaction checks still use the order of each
-    process's operations.
+    Hand-written examples often have only completions. If the first event is a completion, all events must be
+    completions.
+
+    Without invocations, the real-time order is unknown, so all operations are treated as concurrent. Transaction checks
+    can still use the order in which each process's operations are listed.
     """
     for line, first_event in events:
         if get_event_process(first_event) != NEMESIS:

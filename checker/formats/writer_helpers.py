@@ -92,11 +92,11 @@ def _rows_with_info_event(columns: Columns) -> Integers:
 
 
 def _info_event_positions(columns: Columns, rows: Integers) -> Integers:
-    """Chooses where each `info` event goes in the event order, because the history does not store that.
+    """Returns a position in the event order for each `info` event, because the history does not store one.
 
-    Any place after the operation's invocation is correct. Unused event numbers are tried first. For example, if the
-    other events are numbered 0, 1 and 3, then an `info` event probably was number 2. Any remaining `info` events go at
-    the end.
+    Any position after the operation's invocation is correct. Gaps in the event numbers are filled first. For example,
+    if the other events are numbered 0, 1 and 3, then an `info` event probably was number 2. Any remaining `info` events
+    go at the end.
     """
     used = np.concatenate([columns.invoked, columns.returned[columns.returned < NEVER]])
     end = int(used.max(initial=-1)) + 1

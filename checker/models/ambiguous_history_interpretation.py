@@ -13,9 +13,11 @@ from .base import Model
 class MeaningChoice(NamedTuple):
     """One assumption about an ambiguous history, such as "the result of add is the previous value".
 
-    That example has the `subject` "add" and the `meaning` "old", and a user can select it with `--meaning add=old`.
-    `clause` states the assumption so that it completes the sentence "The history is valid if ...". `is_guess` is true
-    if another meaning would fit the history too. The verdict must then tell the user which one was assumed.
+    Attributes:
+        subject: What the assumption is about, such as "add".
+        meaning: The assumption's short name, such as "old". A user can select it with `--meaning add=old`.
+        clause: The assumption in words. Messages put it after "The history is valid if".
+        is_guess: True if another assumption would fit the history too. The verdict must then say which one was made.
     """
 
     subject: str
@@ -42,8 +44,8 @@ class Interpretation(NamedTuple):
     # valid only under a lenient interpretation, the user has to choose. Accepting it could hide a violation, and
     # rejecting it could blame a correct store.
     is_fallback: bool = False
-    # The same check, but ignoring version numbers or what updates returned, so that the fast algorithms can run it. It
-    # accepts more histories than the full check, so any violation that it finds is real.
+    # A simplified form of this history and model that the fast algorithms can check. It ignores details such as version
+    # numbers and the results of updates. It can miss a violation, but any violation that it finds is real.
     relaxed: Interpretation | None = None
 
 

@@ -145,7 +145,11 @@ class Bank(Model):
         return self
 
     def step(self, state: State, op: Op) -> State | None:
-        """A read returns all balances. A transfer must not overdraw its source, unless balances may be negative."""
+        """Returns the balances after a read or a transfer, or None if the operation is illegal.
+
+        A read must return all current balances. A transfer must not overdraw its source, unless balances may be
+        negative.
+        """
         if isinstance(state, _UnknownBalances):
             if op.f == "read":
                 return self._step_first_read(state, op)

@@ -6,9 +6,9 @@ hashable and immutable.
 To write your own model, subclass `Model` and define `init`, `step` and `functions`. All other members are optional.
 Some of them, such as `readonly`, are hints that speed up the search, and must agree with `step`.
 
-A failed operation had no effect, and is normally ignored. The exception is an error that reveals the state. For
+A failed operation had no effect, and is normally ignored. The exception is an error that reveals the exact state. For
 example, a failed cas may report the value that it found, and a failed dequeue may report an empty queue. A lock's
-"busy" error is ignored, because it does not say who holds the lock.
+"busy" error is not exact enough, because it does not say who holds the lock.
 """
 
 from __future__ import annotations
@@ -148,13 +148,13 @@ class Model:
         return None
 
     def assignment(self, columns: Columns) -> Assignment | None:
-        """Returns arrays with the state that each operation needs to find and the state that it leaves behind.
+        """Returns arrays with the state that each operation requires, and the state that it produces.
 
-        This is an optional, faster way to call `effect` on every operation. Returns None if `effect` would return None
-        for any of them.
+        This optional method is a faster form of `effect`, which gives those two states for a single operation. Returns
+        None if `effect` would return None for any operation.
 
-        A subclass that overrides `effect` or `observes` should override this method too. The checker does not call the
-        inherited version, because its results could be wrong for the subclass.
+        If a subclass overrides `effect` or `observes`, it should override this method too. Otherwise the checker skips
+        this method, because the inherited code could be wrong for the subclass.
         """
         return None
 

@@ -135,7 +135,7 @@ _ALTERNATIVES = {
     "mutex": ("reentrant-lock", "semaphore"),
     "rw-register": ("long-fork",),
     # If acquires return numbers, the checker guesses that they are fencing tokens. But they could also be the lease IDs
-    # of a plain lock, so that model is an alternative.
+    # of an ordinary lock. So offer "owner-lock" as an alternative.
     "fencing-lock": ("owner-lock",),
     "comments": ("cas-register",),
 }

@@ -40,9 +40,9 @@ also see all rows that were acknowledged before that row's write began.
         If row A was acknowledged before the write of row B began, a read that sees B must also see A.
         """
         writes = [op for op in operations if op.f == "write" and op.type != FAIL]
-        # If a row was written several times, it is unknown which write made it visible. Assume the first write, because
-        # that cannot cause a false alarm. The earlier a row was written, the fewer other rows must be visible before
-        # it.
+        # A read that sees a row must also see all rows acknowledged before that row's write began. If a row was written
+        # several times, use its first write. That write requires the fewest other rows, so it cannot cause a false
+        # alarm.
         first_writes: dict[Hashable, Op] = {}
         for op in writes:
             first_writes.setdefault(freeze(op.value), op)
@@ -59,8 +59,8 @@ also see all rows that were acknowledged before that row's write began.
                 return make_invalid_read_anomaly("unexpected", error, read)
             if not new_rows:
                 continue
-            # The read must contain every row that was acknowledged before the write of any of its rows began. The write
-            # that began last demands the most rows, so checking that one write is enough.
+            # If the read sees row B, it must also see every row that was acknowledged before B's write began. It is
+            # enough to check the B whose write began last, because that B requires the most rows.
             latest = max((first_writes[row] for row in new_rows), key=lambda write: write.invoked)
             if latest.invoked > (read.returned or 0):
                 error = f"holds {text_formatting.format_value(latest.value)}, whose write began only later"
@@ -93,7 +93,7 @@ order.
     fixed_init_reason = "the table starts empty"
 
     def analyze_key(self, operations: Sequence[Op], meter: BudgetMeter) -> KeyAnalysis:
-        """Looks for a read that found a row, but then missed a row that was inserted before that one."""
+        """Looks for a read that found some row but missed a row that was inserted earlier."""
         for read in meter.iter_with_budget(list_successful_reads(operations)):
             rows = _parse_rows(read) or []
             first_present = next((index for index, row in enumerate(rows) if row is not None), None)
@@ -110,7 +110,8 @@ order.
     def suits(self, history: History) -> bool:
         """Returns whether this model is a good guess for the history.
 
-        The answer is yes if the first successful read returned a pair: the requested key and a list of rows.
+        Reads in this workload typically return [requested key, list of rows]. So the answer is yes if the first
+        successful read has a result of that shape.
         """
         for op in history:
             if op.f == "read" and op.type == OK:

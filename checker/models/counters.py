@@ -15,8 +15,8 @@ from .invariant_checker_base import InvariantModel, KeyAnalysis, make_invalid_re
 class Counter(BuiltInModel):
     """A counter: add an amount, which may be negative, and read the sum.
 
-    A failed add had no effect. This model ignores what an add returns, such as the new sum.
-    `infer_meaning_of_update_results.py` arranges for such results to be checked.
+    A failed add had no effect. This class does not look at what an add returns, such as the new sum. To check such
+    results, the checker wraps the model in a `ResultCheckingModel`.
     """
 
     name = "counter"

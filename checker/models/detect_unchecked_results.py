@@ -21,8 +21,8 @@ _PROBED_OPERATIONS = 256
 def find_unused_results(history: History, model: Model, meter: BudgetMeter) -> list[Ignored]:
     """Returns notes that tell the user which operation results and errors a user-defined model did not check."""
     if type(model).step is Model.step:
-        # Ignored results are detected by calling `step` with fake results. That is impossible if the model has no
-        # `step`.
+        # To find out whether the model checks results, this module passes fake results to the model's `step` method.
+        # This model does not define `step`, so there is nothing to test.
         return []
     ignored = []
     for f in sorted(_functions_that_ignore_results(history, model, meter)):

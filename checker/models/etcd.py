@@ -5,11 +5,12 @@ The whole store is one object, because all keys share one revision. Requests and
 
 - A transaction that changes anything creates one new revision, however many keys it changes. So does revoking a lease
   that has keys.
-- A condition compares the key's version if it specifies one, and otherwise the revision of the key's last change. A
-  missing key has revision 0.
+- A transaction's condition may give an expected version of a key. Otherwise it tests the revision of the key's last
+  change. A missing key has revision 0.
 - A put with a lease that does not exist changes nothing. A put without a lease detaches its key from any lease.
-- A range at the current revision must be exact: it counts all keys, and omits those beyond the limit. A range at an
-  older revision must return the contents at that revision. (etcd's tests check this in a second pass, from the WAL.)
+- A range read returns the matching keys, up to its limit. The count in its response includes all matching keys.
+- A range read at an older revision must return the contents at that revision. (etcd's tests check this in a second
+  pass, from the WAL.)
 - Defragmentation changes nothing, and neither does granting a lease whose ID was not recorded.
 - Watches take no part in the search for an order. `etcd_watches.py` checks them first.
 """
@@ -89,7 +90,10 @@ class EtcdModel(BuiltInModel):
         return verdict if verdict.verdict == INVALID else None
 
     def _check_empty_start(self, history: History) -> Verdict | None:
-        """Returns "unknown" if the store did not start empty, which etcd's tests reject too. Otherwise returns None."""
+        """Returns the verdict "unknown" if the store seems not to have started empty, and otherwise None.
+
+        etcd's own tests also require an empty store at the start.
+        """
         lowest_revision = 0
         indeterminate_updates = 0
         for op in history:
@@ -369,10 +373,11 @@ def _is_same_key_value_pair(expected: Mapping[str, Any], recorded: Mapping[str, 
 def to_register_operations(op: Op, model_name: str) -> list[Op] | None:
     """Translates an etcd request into a list with at most one register operation.
 
-    A register has no revisions and only one key. So a transaction's conditions are not checked, and reads of key ranges
-    or old revisions are dropped.
+    Returns None if `op` is not an etcd request. Raises `HistoryError` if the request is too complex for a register, for
+    example if it has several steps or uses a lease.
 
-    Returns None if `op` is not an etcd request. Raises `HistoryError` if only the model `etcd` can check the request.
+    A register has no revisions and only one key. So the translation drops a transaction's conditions, and reads of key
+    ranges or old revisions.
     """
     if op.f not in FUNCTIONS:
         return None

@@ -48,8 +48,10 @@ def split_keys_from_values(history: History) -> History:
 def _are_pairs_plain_values(lookups: Sequence[Op], updates: Sequence[Op]) -> bool:
     """Returns whether a written list such as ["x", 5] is itself the stored value, and not the key "x" with the value 5.
 
-    The evidence is a read such as read("y") that returns ["x", 5]. If "x" were a key, the read would have returned the
-    wrong key. In addition, every list that was read must also have been written.
+    The answer is yes if both of these hold:
+
+    - Every list that a read returned was also written.
+    - Some read returned a list that does not start with the requested key, as when read("y") returns ["x", 5].
     """
     written = {freeze(op.value) for op in updates}
     responses: set[tuple[Hashable, Any]] = {

@@ -96,7 +96,8 @@ def _build_expanded_history(operations: Sequence[Op], expansions: Sequence[Seque
                 f"the {op.f} of process {op.process} ran concurrently with others, "
                 "so the order of its parts was not used"
             )
-        # Give each part a different invocation number, because the checker uses that number as the operation's ID.
+        # The checker uses an operation's invocation number as its ID. So when one operation is split into several, give
+        # each of them a different number.
         for index, part in enumerate(parts):
             if ran_alone:
                 expanded.append(_reposition_sub_operation(part, op, start + 2 * index, start + 2 * index + 1))
@@ -110,9 +111,10 @@ def _build_expanded_history(operations: Sequence[Op], expansions: Sequence[Seque
 
 
 def _reposition_sub_operation(part: Op, original: Op, invoked: int, returned: int | None) -> Op:
-    """Returns a copy of `part`, such as one dequeue of a drain, with a new start and end.
+    """Returns a copy of the operation `part` with a new start and end.
 
-    The copy keeps the event numbers of `original` for use in messages, so that the user can find it in the input.
+    `part` was split off from `original`. For example, draining a queue is split into single dequeues. Messages still
+    show the event numbers of `original`, because that is the operation in the user's file.
     """
     invoke_index = original.invoke_index
     if invoke_index is None:

@@ -24,14 +24,14 @@ _BATCH_SIZE = 64
 def collect_history_warnings(history: History, model: Model, *, is_invalid: bool = False) -> list[str]:
     """Returns the warnings about a checked history: first the general ones, then those specific to the model.
 
-    An invalid history gets no warning that it tested little, because it has proved a violation.
+    Warnings about poor test coverage are left out if the history is invalid, because the test did find a violation.
     """
     coverage_warnings = [] if is_invalid else _coverage_warnings(history, model)
     return [*coverage_warnings, *_key_type_warnings(history), *model.remarks(history)]
 
 
 def collect_type_mismatch_warnings(history: History) -> list[str]:
-    """Warns if a result differs from a requested value only in its type, as when 1 is written and "1" is read.
+    """Warns if a result and an operation's argument differ only in type, as when 1 is written and "1" is read.
 
     Such a mismatch is often the only reason why a history is invalid.
     """

@@ -1,13 +1,13 @@
-"""Works out how to interpret the results of updates, which differ from one client to another.
+"""Works out what the results of updates mean, because clients differ in what they return.
 
 For example, if a counter's add(1) returned 5, then 5 may be the sum before the add or the sum after it.
 
-In Jepsen's and Splitbrain's histories, an update returns null or its own argument, so there is nothing to check. The
-built-in models therefore ignore such results, and the fast algorithms rely on that.
+In Jepsen's and Splitbrain's histories, an update normally returns null or its own argument, so there is nothing to
+check. The built-in models therefore ignore such results. The fast algorithms depend on the results being ignored.
 
-For other histories, `list_result_interpretations` lists every interpretation that fits. If the results are sums, for
-example, `ResultCheckingModel` compares them with the model's state. If no interpretation fits, the verdict says that
-the results were ignored.
+For other histories, `list_result_interpretations` lists what the results could mean. If they could be sums, for
+example, `ResultCheckingModel` compares each result with the counter's value. If the results make no sense, the verdict
+says that they were ignored.
 """
 
 from __future__ import annotations
@@ -149,7 +149,8 @@ def list_candidate_meanings_per_update(model: Model) -> Mapping[str, tuple[Meani
 def list_cli_choices_for_update_results(model: Model) -> dict[str, list[str]]:
     """Returns the valid choices for the option `--meaning`, for each kind of update.
 
-    For example, "old" is a choice for a counter's add. It tells the checker that an add returns the old value.
+    For example, a counter's add has the choice "old". With `--meaning add=old`, an add is expected to return the old
+    sum.
     """
     return {f: list(_index_by_name(options)) for f, options in list_candidate_meanings_per_update(model).items()}
 
@@ -188,15 +189,15 @@ def _is_fencing_token_result(model: Model, op: Op) -> bool:
     """Returns whether the operation acquired a fencing lock and returned a token."""
     if not isinstance(model, FencingLock) or op.f != "acquire" or parse_success_flag(op.result) is False:
         return False
-    # Other tools may use 0 for "refused", so do not count 0 as a token in their histories. In Splitbrain's own
-    # histories, which set `op.workload`, 0 is a token like any other.
+    # In Splitbrain's own histories, which set `op.workload`, 0 is a valid fencing token. Other tools may return 0 to
+    # say that the acquire was refused.
     return op.result != 0 or bool(op.workload)
 
 
 def _functions_with_results(recorded: History, model: Model) -> set[str]:
-    """Returns the update functions that return a real result at least once: not null, and not just the argument.
+    """Returns the names of the updates, such as "put", that ever return something other than null or their argument.
 
-    Aliases are resolved to the model's function names.
+    If the history uses a synonym for an update, the model's own name is returned.
     """
     options = list_candidate_meanings_per_update(model)
     names = {f: model.aliases.get(f, f) for f in recorded.functions()}
@@ -229,10 +230,10 @@ def _is_part_of_request(model: Model, op: Op) -> bool:
 
 
 def list_result_interpretations(raw_history: History, history: History, model: Model) -> list[Interpretation]:
-    """Lists the ways to interpret what the history's updates returned. The more lenient ways come last.
+    """Lists the ways to interpret what the history's updates returned, starting with the strictest.
 
-    `raw_history` is the history as it was read, and `history` is the same with the model's function names. Raises
-    `ModelError` if the results do not fit a meaning that the user chose with `--meaning`.
+    `raw_history` is the history as it was read. In `history`, the operations have been renamed to the model's names.
+    Raises `ModelError` if the results contradict the user's `--meaning` option.
     """
     if not list_candidate_meanings_per_update(model):
         return [Interpretation(history, model)]
@@ -242,8 +243,8 @@ def list_result_interpretations(raw_history: History, history: History, model: M
     if not functions:
         return [Interpretation(history, model, ignored=ignored)]
     samples, fitting = _select_meanings_per_function(history, model, functions)
-    # Even if no interpretation fits all results of a function, some calls may clearly have been refused. Mark those
-    # calls as failed, so that they do not count as successes.
+    # Even if the checker cannot make sense of all of an update's results, some results clearly report a refusal, such
+    # as false. Mark those calls as failed, so that they do not count as successes.
     unfitting = (samples[f] for f, options in fitting.items() if options == [_IGNORED] and f not in model.meanings)
     refusals = {op.invoked: FAIL for sample in unfitting for op in _find_evident_refusals(sample)}
     if refusals:
@@ -296,9 +297,10 @@ def _find_evident_refusals(sample: ResultSample) -> list[Op]:
     refusals = [op for op in sample.calls if _is_refusal(op)]
     if refusals or sample.calls[0].f != "acquire":
         return refusals
-    # A null result usually means that the acquire was refused, but some clients return null on success. Assume success
-    # if a client released the lock after getting null. Also assume it if there are more releases than the other
-    # acquires can account for.
+    # A null result usually means that the acquire was refused, but some clients return null on success. Treat null as
+    # success in either of these cases:
+    # - A client released the lock after its acquire returned null.
+    # - Without the acquires that returned null, there would be more releases than acquires.
     nulls = [op for op in sample.calls if op.result is None]
     possible_acquires = sum(op.f == "acquire" and op.type != FAIL for op in sample.operations) - len(nulls)
     releases = sum(op.f == "release" and op.type == OK and not _is_refusal(op) for op in sample.operations)
@@ -334,9 +336,9 @@ def _is_refusal(op: Op) -> bool:
 
 
 def _is_fallback_meaning(meaning: Meaning, options: Sequence[Meaning]) -> bool:
-    """Returns whether this interpretation of the results should be tried only as a last resort.
+    """Returns whether `meaning`, an assumption about what an update returns, should be tried only as a last resort.
 
-    That is the case if it is marked as lenient (it checks less), and `options` offers a stricter one.
+    That is the case if it is marked as lenient (it checks less), and `options` offers a stricter assumption.
     """
     return meaning.is_fallback and not all(option.is_fallback for option in options)
 
@@ -344,10 +346,10 @@ def _is_fallback_meaning(meaning: Meaning, options: Sequence[Meaning]) -> bool:
 def _is_guessed_meaning(options: Sequence[Meaning]) -> bool:
     """Returns whether the checker has to guess what an update's results mean. The verdict then states the guess.
 
-    `options` lists the interpretations that fit the results. It is a guess in two cases:
+    `options` lists what the results could mean. The checker has to guess in two cases:
 
-    - Several interpretations fit, apart from those that are only tried as a last resort.
-    - The results look like HTTP statuses, since a number such as 200 could also be something else.
+    - There are several options, not counting the lenient ones that are only a last resort.
+    - The results look like HTTP statuses, but a number such as 200 could also be something else.
     """
     return _HTTP in options or sum(not meaning.is_fallback for meaning in options) > 1
 
@@ -355,9 +357,9 @@ def _is_guessed_meaning(options: Sequence[Meaning]) -> bool:
 def _list_ignored_counter_results(history: History, model: Model, interpreted: Sequence[str]) -> list[Ignored]:
     """Returns a note that tells the user that the results of a counter's adds were not checked.
 
-    The note is needed if every add returned its own argument, because the checker then assumes that the results are
-    just copies. But they could also be the new sum. In that case, two calls of add(1) that both return 1 would show a
-    lost update.
+    If every add returned its own argument, the checker assumes that the client just echoes the argument. That
+    assumption could hide a bug. If the results are really the new sums, then two calls of add(1) that both return 1
+    show a lost update.
     """
     if not isinstance(_unwrap_model(model), Counter) or "add" in interpreted or history.workloads():
         return []
@@ -402,11 +404,11 @@ def _build_interpretation(
     """
     choices = [MeaningChoice(f, meaning.name, meaning.clause.format(f=f)) for f, meaning in chosen.items()]
     ignored = []
-    # A call recorded as `ok` may have a result, such as false, which shows that it failed or may have failed. Both
-    # dicts below map such calls, by `Op.invoked`, to their real type: `fail` or `info`.
+    # A call recorded as `ok` may have a result, such as false, which shows that it failed or may have failed.
+    # `outcomes` maps each such call, by `Op.invoked`, to its real type: `fail` or `info`.
     #
-    # `outcomes` has all such calls. `excused` has only those whose failure needs no checking. For example, a cas that
-    # returned false is not in `excused` if the model must check that the values really differed.
+    # `excused` is the same, but leaves out the calls that the model still has to check. For example, the model may have
+    # to confirm that a failed cas really found a different value.
     excused: dict[int, str] = {}
     outcomes: dict[int, str] = {}
     checked_meanings: dict[str, Meaning] = {}
@@ -423,8 +425,8 @@ def _build_interpretation(
                 excused[op.invoked] = INFO
         if any(meaning.needs_check(op) and op.invoked not in excused for op in calls):
             checked_meanings[f] = meaning
-    # Also build a simpler form of the history, which uses the results only to tell which updates took effect. Different
-    # interpretations often give the same simpler form, so `relaxations` caches it.
+    # Also build a simpler form of the history, which uses the results only to tell which updates took effect. Repeated
+    # calls of this function often produce the same simpler form, so `relaxations` caches it.
     signature = frozenset(outcomes.items())
     if signature not in relaxations:
         relaxations[signature] = Interpretation(_replace_operation_outcomes(history, outcomes), model)

@@ -68,8 +68,9 @@ class InvariantModel(BuiltInModel):
     def __init__(self, init: Any = None, name: str = "", *, linearizable: bool = False) -> None:
         super().__init__(init, name)
         self.linearizable = linearizable
-        # A check of invariants may accept any initial value (`any_start`), and may let later events make an invalid
-        # prefix valid (`waits`). The linearizability check does neither, so turn both flags off for it.
+        # Two flags apply only to the check of invariants, so turn them off when checking linearizability:
+        # - `waits`: a history that is invalid so far may become valid when more events arrive.
+        # - `any_start`: any initial value is accepted.
         self.waits &= not linearizable
         self.any_start &= not linearizable
 

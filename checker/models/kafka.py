@@ -46,7 +46,7 @@ _MessageId = tuple[str, Hashable]
 
 
 class KafkaMessage(NamedTuple):
-    """A message as one operation sent or polled it. `offset` is None if that operation did not record one."""
+    """A message that an operation sent or polled. `offset` is None if the operation did not record an offset."""
 
     key: str
     offset: int | None
@@ -143,9 +143,8 @@ def _get_completed_micro_operations(op: Op) -> Any:
 
 def _to_micro_operations(op: Op, payload: Any) -> Any:
     """Converts the value or result of `op` to a list of micro-operations, such as `[["send", key, message]]`."""
-    # In Jepsen's format, an operation is already a list of sends and polls. The other format has one send or poll per
-    # operation, with a `key` field. Its payload is just the message or the polled [offset, message] pairs, so wrap it
-    # in a list.
+    # In Jepsen's format, an operation is already a list of sends and polls, and needs no conversion. But an operation
+    # with a `key` field is a single send or poll. Convert it to a list with one entry.
     if op.key is None or op.f not in {"send", "poll"}:
         return payload
     if op.f == "send":
@@ -181,7 +180,11 @@ def _parse_transactions(operations: Iterable[Op]) -> list[_KafkaTransaction]:
 
 
 def _parse_messages(op: Op) -> tuple[list[KafkaMessage], list[KafkaMessage]]:
-    """Returns the sent and the polled messages. Keys become text, because in JSON the keys of a poll are strings."""
+    """Returns the messages that the operation sent, and those that it polled.
+
+    Each message's key is converted to a string. A poll's result is a map, so JSON has already turned its keys into
+    strings, and the keys of sends must match those.
+    """
     sent = []
     polled = []
     for name, *arguments in _get_completed_micro_operations(op) or ():
@@ -261,10 +264,10 @@ class _LogIndex:
 
 
 def _find_invalid_polls(transactions: Sequence[_KafkaTransaction]) -> Iterator[KeyAnomaly]:
-    """Finds messages that a poll must not have returned.
+    """Yields anomalies for polls that returned a forbidden message.
 
-    These are messages that nobody sent, whose send failed, or that the polling transaction sent itself and had
-    therefore not yet committed.
+    A message is forbidden if nobody sent it, or if its send failed. A transaction is also forbidden to poll its own
+    message, because that message is not committed yet.
     """
     senders: dict[_MessageId, Op] = {}
     for op, sent, _, _ in transactions:
@@ -301,15 +304,15 @@ class _PollIndex:
 
     def __init__(self, transactions: Sequence[_KafkaTransaction], logs: _LogIndex) -> None:
         self.polled: set[_MessageId] = set()
-        # For each key, the last successful poll that began with a seek. Such a poll returns everything from the given
-        # offset on. The check treats it as a read of the whole log, so a message that it lacks may be lost.
+        # For each key, the last successful poll that first seeks to an offset and then reads to the end of the log. The
+        # check assumes that such a poll covers the whole log, and uses it to detect lost messages.
         self.last_full_polls = {
             stringify_value_ignoring_type(op.key): op
             for op, *_ in transactions
             if _is_seeking_poll(op) and op.type == OK
         }
-        # The messages that count as still being in the log at the end of the test. A message counts if a poll of the
-        # whole log returned it. It also counts if an ordinary poll returned it after the last poll of the whole log
+        # The messages that are known to have stayed in the log, which helps to decide whether a message was lost. These
+        # are the messages returned by a poll of the whole log, or by any poll that began after the last such poll
         # began.
         self.survivors: set[_MessageId] = set()
         # Maps each key to a pair: the highest offset that was successfully polled, and the operation that polled it.
@@ -389,7 +392,7 @@ def _find_order_anomalies(
     timed_out: set[int | str] = set()
     for op in operations:
         if op.process in timed_out:
-            # The previous operation of this process timed out, and may have polled or sent messages at any later time.
+            # This process's previous operation has an unknown outcome, and may have polled or sent at any later time.
             # The offsets recorded for the process are therefore unreliable, so forget them.
             timed_out.remove(op.process)
             latest_by_process.pop(op.process, None)
@@ -456,8 +459,8 @@ def _find_cycles(transactions: Sequence[_KafkaTransaction], meter: BudgetMeter) 
     G1c-realtime, an operation completed before an operation that it depends on had even begun. A depends on B if A
     polled a message from B, directly or through a chain of operations.
     """
-    # Each operation takes effect at one moment between its invocation and its completion. So it is enough to compute
-    # the earliest possible moment of each operation, and to check that the operation had not completed by then.
+    # An operation cannot take effect before its invocation, or before the operations that it depends on. Compute the
+    # earliest moment that these rules allow. If the operation had already completed by then, report G1c-realtime.
     dependencies = _write_read_dependencies(transactions)
     sorter = TopologicalSorter(dependencies)
     cycle: Sequence[int] = ()
@@ -465,12 +468,11 @@ def _find_cycles(transactions: Sequence[_KafkaTransaction], meter: BudgetMeter) 
         sorter.prepare()
     except CycleError as error:
         cycle = error.args[1][:0:-1]  # The slice reverses the cycle and drops its repeated first node.
-    # Maps each transaction to (time, cause). The time is the earliest moment at which the transaction can take effect.
-    # That is after its own invocation, and after the sends of all messages that it polled. The cause is the transaction
-    # that was invoked at that time.
+    # Maps each transaction T to (time, cause). Among T and all transactions that T depends on, `cause` is the one that
+    # was invoked last. `time` is that invocation, so T cannot take effect any earlier.
     earliest: dict[int, tuple[int, int]] = {}
-    # Visit each transaction after all transactions that it depends on. The loop never reaches a transaction that is in
-    # a cycle or depends on one.
+    # Visit each transaction after all transactions that it depends on. The loop never reaches the members of a
+    # dependency cycle, or the transactions that depend on those members.
     while ready := sorter.get_ready():
         for index in meter.iter_with_budget(ready):
             op = transactions[index].op
@@ -485,8 +487,8 @@ def _find_cycles(transactions: Sequence[_KafkaTransaction], meter: BudgetMeter) 
                 f"that process {cause.process} began only {text_formatting.format_invocation_time(cause)}"
             )
             yield KeyAnomaly("G1c-realtime", text, [cause, op])
-            # Continue as if this transaction had taken effect when it was invoked. Otherwise, the same anomaly could be
-            # reported again for each transaction that polled a message from this one.
+            # Forget this transaction's dependency on the late operation, now that it has been reported. Otherwise,
+            # transactions that polled this one's messages would inherit the dependency, and could repeat the report.
             earliest[index] = op.invoked, index
         sorter.done(*ready)
     if cycle:

@@ -51,12 +51,12 @@ key as an empty list.
 
 
 class _NarrowedKeyValue(ObservedPrefixModel, KeyValue):
-    """A key-value model that speeds up the search by merging the lists that can never match a read or a cas.
+    """A key-value model that speeds up the search by treating lists that no read or cas can match as one state.
 
     For example, suppose that the only read returned [1, 2]. No appends can turn [2] or [2, 1] into that list, so both
     count as the same state. `string_key_value._NarrowedStrings` explains why this is safe.
 
-    Only lists are merged. A value such as 7 behaves differently, because an append to it is illegal.
+    Values that are not lists, such as 7, stay separate states. An append is legal on any list, but illegal on 7.
     """
 
     def __init__(self, model: KeyValue, operations: Sequence[Op]) -> None:
@@ -70,8 +70,8 @@ class _NarrowedKeyValue(ObservedPrefixModel, KeyValue):
 
     def _add_prefixes(self, elements: tuple[Hashable, ...]) -> None:
         length = len(elements)
-        # Add the prefixes from the longest to the shortest. Stop at one that is already known, because all shorter ones
-        # were added with it.
+        # Add every prefix of `elements` to the set, starting with the longest. If a prefix is already in the set, all
+        # shorter ones are too, so stop there.
         while length and elements[:length] not in self._prefixes:
             self._prefixes.add(elements[:length])
             length -= 1

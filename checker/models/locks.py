@@ -33,8 +33,8 @@ def get_lock_client_id(op: Op) -> Hashable:
 class Mutex(_LockModel):
     """A lock without an owner: acquire succeeds only if the lock is free, and release only if it is held.
 
-    As in Knossos, the holder does not matter: if two clients hold the lock at once, the history has two successful
-    acquires without a release between them.
+    As in Knossos, the model does not track who holds the lock. It still detects two clients that hold the lock at once,
+    because it sees two successful acquires without a release between them.
     """
 
     name = "mutex"
@@ -135,7 +135,7 @@ earlier tokens.
     The process that acquired the lock holds it. The state is (holders, last token), where `holders` is an empty tuple
     if the lock is free.
 
-    If an acquire timed out, its token is unknown, and the model assumes the last token plus 1. This cannot cause a
+    An indeterminate acquire has no known token, so the model assumes the last token plus 1. This cannot cause a
     false alarm. The real token is at least as high, so any later token that beats it also beats the assumed one.
     """
 
@@ -177,10 +177,11 @@ earlier tokens.
         return text
 
     def refuses(self, op: Op) -> str:
-        # An `ok` acquire must return an integer token. Many clients record a refused acquire as `ok` with the result
-        # false, so accept false too. But reject false in two cases:
-        # - The history is Splitbrain's own (`op.workload` is set), which always records a refusal as `fail`.
-        # - The model is a user-defined subclass, for which the checker does not treat false as a refusal.
+        # An `ok` acquire must return an integer token, or false, which many clients use for "refused".
+        #
+        # False is an error in Splitbrain's own histories (`op.workload` is set), because they record a refusal as
+        # `fail`. It is also an error with a user-defined subclass, because the checker interprets false only for
+        # built-in models.
         is_refusal = op.result is False and not op.workload and is_builtin_model(self)
         if op.f == "acquire" and op.type == OK and not is_integer(op.result) and not is_refusal:
             return f"an acquire must return its token, an integer, this is {op.result!r}"

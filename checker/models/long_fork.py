@@ -165,9 +165,10 @@ def _find_two_key_fork(write_order: _WriteOrder) -> tuple[list[Op], str] | None:
 
 
 def _find_longer_fork(write_order: _WriteOrder) -> tuple[list[Op], str] | None:
-    """Looks for a long fork over more than two keys: reads that order the writes in a cycle.
+    """Looks for a long fork that involves more than two keys. Returns its reads and an explanation, or None.
 
-    Returns those reads and an explanation, or None.
+    A read that sees the write to x but not the write to y shows that x was written first. The reads contradict each
+    other if they form a cycle, such as x before y, y before z, and z before x.
     """
     sorter: TopologicalSorter[Hashable] = TopologicalSorter()
     for earlier, later in write_order:

@@ -105,10 +105,10 @@ class ElementContainer(BuiltInModel):
         return model
 
     def truncate_unreachable(self, state: tuple[Hashable, ...]) -> tuple[Hashable, ...]:
-        """Shortens the list of elements, so that the search has fewer different states to explore.
+        """Returns the state with all elements that can never be removed replaced by one `STUCK` marker.
 
-        For example, if the list is (1, 2, 3) and 2 is never removed, then 3 can never come out either. So the list
-        becomes (1, STUCK).
+        For example, a queue holds (1, 2, 3), and no operation ever dequeues 2. Then 3 can never come out either, so the
+        state becomes (1, STUCK). This gives the search fewer states to explore.
         """
         if self.taken_elements is not None:
             for index, element in enumerate(state):
@@ -200,14 +200,15 @@ class UnorderedQueue(DrainableQueue):
     """A queue whose dequeue may return any element. On an empty queue, dequeue returns nil or fails with the error \
 "empty".
 
-    A dequeue that timed out may have removed any one element, or none. The model does not guess which, and only adds a
-    `TAKEN` marker to its state. If the queue is later found empty, each marker can explain the disappearance of one
-    element that was enqueued before the marker was added.
+    A dequeue with an unknown outcome may have removed any one element, or none. The model does not guess which, and
+    only adds a `TAKEN` marker to its state. If the queue is later found empty, each marker can account for one older
+    element.
     """
 
     name = "unordered-queue"
-    # True if no dequeue in the history timed out. The model then always knows what is in the queue, so finding the
-    # queue empty never changes the model's state. This saves the search some work. The method `narrowed` sets the flag.
+    # True if every dequeue in the history has a known outcome. The model then always knows exactly what the queue
+    # holds. A dequeue that finds the queue empty tells the model nothing new, so the search can treat it as a read,
+    # which is faster. The method `narrowed` sets this flag.
     all_dequeues_completed = False
 
     def parse_initial_value(self, init: Any) -> State | None:
@@ -228,24 +229,24 @@ class UnorderedQueue(DrainableQueue):
         element = freeze(op.result)
         if element not in state:
             return None
-        # If the element is in the queue several times, remove the newest copy, because that cannot cause a false alarm.
-        # A timed-out dequeue may have taken a remaining copy, but only one that was enqueued before it. Keeping the
-        # older copies keeps that possibility open.
+        # If the element is in the queue several times, remove the newest copy. This cannot cause a false alarm. The
+        # older copies are easier to account for later, because more of the indeterminate dequeues came after them and
+        # may have taken them.
         index = len(state) - 1 - state[::-1].index(element)
         return _canonical_state(state[:index] + state[index + 1 :])
 
     def readonly(self, op: Op) -> bool:
-        """Returns True for a dequeue that found the queue empty, provided that no dequeue in the history timed out.
+        """Returns True for a dequeue that found the queue empty, provided that every dequeue has a known outcome.
 
-        After a timed-out dequeue, the model is unsure whether an element was removed. Finding the queue empty settles
-        that question, and so changes the model's state.
+        After an indeterminate dequeue, the model is unsure whether an element was removed. Finding the queue empty
+        settles that question, and so changes the model's state.
         """
         return self.all_dequeues_completed and self.is_empty_response(op)
 
     def narrowed(self, operations: Sequence[Op]) -> Model:
-        """Returns a copy of the model that knows whether `operations` contains a dequeue that timed out.
+        """Returns a copy of the model that knows whether `operations` contains an indeterminate dequeue.
 
-        Without such timeouts, `readonly` can return True for more operations, which speeds up the search.
+        If there is none, the search can treat a dequeue that found the queue empty as a read, which is faster.
         """
         model = copy.copy(self)
         model.all_dequeues_completed = not any(op.f == self.takes and op.type == INFO for op in operations)
@@ -259,9 +260,11 @@ class UnorderedQueue(DrainableQueue):
 def _canonical_state(state: tuple[Hashable, ...]) -> tuple[Hashable, ...]:
     """Normalizes the state of an unordered queue, so that equivalent states compare equal.
 
-    The state lists the elements, with a `TAKEN` marker wherever a dequeue timed out. The order of the elements between
-    two markers does not matter, so they are sorted. A marker is dropped if the queue may already have been empty at
-    that point. For example, (2, 1, TAKEN, TAKEN, TAKEN) becomes (1, 2, TAKEN, TAKEN).
+    The state lists the elements, with a `TAKEN` marker for each indeterminate dequeue. The order of the elements
+    between two markers does not matter, so they are sorted.
+
+    Each marker can account for one element to its left, so surplus markers are dropped. For example, (2, 1, TAKEN,
+    TAKEN, TAKEN) becomes (1, 2, TAKEN, TAKEN).
     """
     items: list[Hashable] = []
     group: list[Hashable] = []
@@ -300,8 +303,9 @@ dequeued element must have been enqueued.
 
     As in Jepsen, an element may be dequeued more than once, unless `linearizable` is set.
 
-    An acknowledged element that never came out is lost if a later dequeue found the queue empty. The verdict is unknown
-    if no later dequeue found the queue empty, or if timed-out dequeues may have taken the missing elements.
+    An element that never came out is lost if a dequeue found the queue empty after the enqueue was acknowledged.
+    Without such a dequeue, the verdict is unknown. It is also unknown if indeterminate dequeues may have taken the
+    missing elements.
     """
 
     name = "total-queue"

@@ -85,8 +85,8 @@ class Register(BuiltInModel):
         is_mismatch = is_failed & is_cas & (error_tags >= 0) & (error_tags == mismatch_code)
         expected = np.where(is_cas, first_of_pair[columns.value], columns.result)
         actual = np.where(is_mismatch, second_of_pair[columns.error], expected)
-        # A cas cannot legally fail if it found the expected value. An `Assignment` has no way to mark an operation as
-        # always illegal, so return None if the history has such a cas.
+        # A cas that failed although it found the expected value is always illegal. The arrays that this method returns
+        # cannot express that. So return None, which makes the checker do without the arrays.
         is_contradictory = is_mismatch & (actual == expected)
         if is_contradictory.any() or not (is_read | is_write | is_delete | is_cas).all():
             return None
@@ -144,10 +144,8 @@ class Register(BuiltInModel):
     def doubtful(self, columns: Columns) -> Flags:
         """Returns a boolean array that marks the operations that may be malformed, so that only those are validated.
 
-        A cas is marked if its value is not [expected, new].
-
-        Only the built-in models understand a cas that returned false. So for a user-defined model, such a cas is marked
-        too.
+        A cas is marked if its value is not [expected, new]. With a user-defined model, a cas that returned false is
+        marked too, because only the built-in models understand that result.
         """
         first_of_pair, _ = columns.values.element_codes()
         is_malformed = first_of_pair[columns.value] < 0

@@ -60,10 +60,9 @@ class ElementSet(_SetModel):
         return op.f == "contains" or _boolean_result(op) is False
 
     def blind(self, op: Op) -> bool:
-        """Returns whether the operation has the same outcome whether or not the element was in the set.
+        """Returns True for an update that reveals nothing about the set's previous contents.
 
-        That holds for an add or a remove, unless it returned true or false, which reveals whether the element was
-        there.
+        That is any add or remove without a boolean result. A boolean would reveal whether the element was in the set.
         """
         return op.f != "contains" and _boolean_result(op) is None
 
@@ -75,8 +74,8 @@ class ElementSet(_SetModel):
         """
         result = _boolean_result(op)
         element = freeze(op.value)
-        # Each element is checked separately, so all other elements keep their initial state. That leaves only two
-        # possible states: this element is present, or it is absent.
+        # The checker handles each element of the set separately, so only `element` can differ from the initial set.
+        # That leaves two possible states: the initial set with `element`, and the initial set without it.
         present = self.init | {element}
         absent = self.init - {element}
         if op.f == "contains":
@@ -125,8 +124,9 @@ class GrowOnlySet(_SetModel):
 
     name = "grow-only-set"
     functions = frozenset({"add", "read"})
-    # The elements that at least one read returned. The method `narrowed` sets this to speed up the search. For example,
-    # if no read returned 7, then no read can come after add(7). From there on, the set's contents need not be tracked.
+    # The elements that at least one read returned. The method `narrowed` sets this to speed up the search. If no read
+    # returned 7, then every read is illegal once 7 is in the set. So the model can stop tracking the set's contents
+    # after add(7).
     observed_elements: frozenset[Hashable] | None = None
 
     def step(self, state: State, op: Op) -> State | None:
@@ -147,8 +147,8 @@ class GrowOnlySet(_SetModel):
     def suits(self, history: History) -> bool:
         """Returns whether this model is a good guess for the history.
 
-        Counters also have a function `add`. So the answer is no if the history has no reads, and its adds return
-        numbers that look like a counter's running total.
+        A history with only adds could also belong to a counter. If the adds return numbers that look like a running
+        total, a counter is more likely, so this returns False.
         """
         if "read" in history.functions():
             return True
@@ -157,8 +157,8 @@ class GrowOnlySet(_SetModel):
     def narrowed(self, operations: Sequence[Op]) -> Model:
         """Returns an equivalent model with fewer states, which speeds up the search.
 
-        For example, suppose that no read returned 7. Elements are never removed, so no read can be ordered after
-        add(7). The rest of the set then no longer matters, and all sets that contain 7 can share one state.
+        For example, suppose that no read returned 7. Once 7 is in the set, every read is illegal, whatever else the set
+        holds. Elements are never removed, so all sets that contain 7 behave alike and can share one state.
         """
         reads = (op for op in operations if op.f == "read" and op.type == OK)
         model = copy.copy(self)

@@ -110,13 +110,13 @@ class ObservedPrefixModel(BuiltInModel):
 
 
 class _NarrowedStrings(ObservedPrefixModel, KeyValueStrings):
-    """A string model that speeds up the search by merging the strings that can never match a get or a cas.
+    """A string model that speeds up the search by treating strings that no get or cas can match as one state.
 
     For example, suppose that the only get returned "ab". No appends can turn "b" or "ba" into "ab", so both count as
     the same state.
 
-    Merging is safe because these strings all behave alike. Every get and cas is illegal until a put or a delete
-    replaces the string, and then the old string no longer matters.
+    This is safe because such strings all behave alike. While the key holds one of them, every get and cas is illegal.
+    Only a put or a delete ends that, and both discard the old string.
     """
 
     def __init__(self, model: KeyValueStrings, sorted_observations: Sequence[str]) -> None:

@@ -24,10 +24,11 @@ from .string_key_value import KeyValueStrings
 class _UnrevealedState(msgspec.Struct, frozen=True):
     """The state of an object before any response has revealed its unknown initial value.
 
-    For a counter or a collection, `updates` holds what has been added so far. For example, after add(2) and add(3),
-    `updates` is 5. For other objects, `updates` is None.
+    For a counter or a collection, `updates` holds what has been added so far. For example, a counter has `updates` = 5
+    after add(2) and add(3). For other objects, `updates` is None.
 
-    This class must not be a NamedTuple. It would then compare equal to (None,), the state of a register that holds nil.
+    Do not make this class a NamedTuple. An instance could compare equal to (None,), which is the state of a register
+    that holds nil.
     """
 
     updates: State
@@ -154,17 +155,18 @@ class UnknownInitModel(Model):
         return self.model.step(before, op)
 
     def readonly(self, op: Op) -> bool:
-        """Returns whether the operation leaves the model's state unchanged. Only a read that timed out qualifies.
+        """Returns whether the operation leaves the model's state unchanged.
 
-        A completed read may reveal the unknown initial value, and the model records that value in its state.
+        Even a successful read can change the state, because the model records the initial value that the read reveals.
+        So this returns True only for a read with an unknown outcome, which reveals nothing.
         """
         return op.type == INFO and self.model.readonly(op)
 
     def effect(self, op: Op) -> Effect | None:
-        """Describes an update that ignores the old value, such as a plain write. Returns None for other operations.
+        """Returns the `Effect` of an update that ignores the old value, such as a plain write. Otherwise returns None.
 
-        The description, an `Effect`, can name only one state that the operation needs. That does not work for a read of
-        7, which is legal both when the value is 7 and when the value is still unknown.
+        Other operations cannot be described by an `Effect`, which allows only one required state. For example, a read
+        of 7 is legal in two states: when the value is 7, and when the value is still unknown.
         """
         if self._infer_state is not None:
             return None

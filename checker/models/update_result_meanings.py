@@ -71,15 +71,14 @@ class ResultSample(NamedTuple):
 class Meaning:
     """One way to interpret the results of an update, such as "a put returns the previous value".
 
-    This base class stands for "the results are ignored".
+    The base class itself ignores the results.
     """
 
     # The name for the option `--meaning`. For example, `--meaning add=old` selects the class whose name is "old".
     name = "ignored"
     # This text completes the sentence "The history is valid if ...".
     clause = "the results of {f} are ignored"
-    # True if this way of reading an update's results checks less than the others, and so is tried only as a last
-    # resort.
+    # True if this class makes a lenient assumption about the results. The checker tries stricter assumptions first.
     is_fallback = False
     # Whether the checker makes use of what the updates returned. If not, the verdict lists their results as ignored.
     uses_results = False
@@ -91,10 +90,9 @@ class Meaning:
         return False
 
     def can_interpret_results(self, sample: ResultSample) -> bool:
-        """Returns whether the user may select this meaning for the recorded results with `--meaning`.
+        """Returns whether this class's assumption about the results is possible, so that `--meaning` may select it.
 
-        The meaning only has to be possible. The method `fits`, which is used for guessing, also requires it to be
-        likely.
+        The method `fits` is stricter. It is used for guessing, so it also requires the assumption to be likely.
         """
         return True
 
@@ -133,8 +131,8 @@ class OpaqueStatus(Meaning):
         if not all(map(is_integer, results)):
             return False
         if sample.has_null_result and sample.calls[0].f != "append":
-            # A status code is never null. If writes return a mix of numbers and nulls, the numbers are more likely the
-            # previous values, and null means that the key did not exist.
+            # The numbers could be status codes, but then no result would be null. With a mix of numbers and nulls, the
+            # writes more likely return the previous value, or null if the key did not exist.
             return False
         calls = [op for op in sample.calls if op.result is not None]
         are_bytes_written = all(isinstance(op.value, str) and op.result == len(op.value.encode()) for op in calls)
@@ -204,8 +202,8 @@ class HttpStatus(Meaning):
         if not USUAL_STATUSES.issuperset(codes) or all(http_status_to_outcome(code) == OK for code in codes):
             return False
         if sample.calls[0].f in {"cas", "acquire", "release"} and StrictCondition().fits(sample):
-            # If a cas or a lock returns statuses such as 200 and 412, let the class `StrictCondition` interpret them.
-            # Unlike this class, it also checks that the condition was really false whenever a call was rejected.
+            # If a cas or a lock operation returns statuses such as 200 and 412, leave them to `StrictCondition`. That
+            # class checks more: a call may be rejected only if its condition was really false.
             return False
         return self.can_interpret_results(sample)
 
@@ -318,10 +316,10 @@ class DeleteSuccess(Success):
 
 
 class AddSuccess(Success):
-    """Assumes that an add to a set failed if it returned false. More commonly, false means "already present".
+    """Assumes that an add to a set failed if it returned false.
 
-    So if the results are booleans, this class is used only if an add returned false for an element that no other call
-    added.
+    Usually, false means "already present" instead. But an element cannot be present if nobody added it. So boolean
+    results suggest this class only if an add returned false for an element that no other call added.
     """
 
     is_fallback = True
@@ -350,8 +348,8 @@ class StrictCondition(Success):
     def fits(self, sample: ResultSample) -> bool:
         results = sample.results
         if all(map(is_integer, results)) and sample.has_null_result:
-            # If updates return a mix of numbers and nulls, they are probably returning stored values, with null for a
-            # missing key. So do not read 1 and 0 as success and failure.
+            # Results of 1 and 0 could mean success and failure. But some results here are null, so the numbers are more
+            # likely stored values, with null for a missing key.
             return False
         if all(map(_is_zero, results)) and not _is_cas_with_only_zeros(sample):
             return False  # If every call returned 0, then 0 probably means success, as with an exit code.
@@ -382,7 +380,7 @@ def _is_cas_with_only_zeros(sample: ResultSample) -> bool:
 
 
 class UncheckedCondition(StrictCondition):
-    """Interprets the result of a cas or a try-lock as a success flag, without checking that failures were justified."""
+    """Interprets the result of a cas or a try-lock as a success flag, and allows a call to fail for any reason."""
 
     name = Success.name
     clause = Success.clause
@@ -399,7 +397,7 @@ class RowCount(UncheckedCondition):
 
 
 class ContendedCondition(StrictCondition):
-    """Lets a cas or a try-lock fail for two reasons: its condition was false, or it raced with another update.
+    """Assumes that a cas or a try-lock may fail because its condition was false, or because it raced with an update.
 
     Redlock and Redis' WATCH can fail because of such races.
     """
@@ -451,10 +449,10 @@ class NoPermitLeft(StrictCondition):
 
 
 class ContendedNoPermitLeft(ContendedCondition, NoPermitLeft):
-    """Lets a semaphore's acquire fail because no permit is left, or because of a race with another client.
+    """Assumes that a semaphore's acquire may fail because no permit is left, or because it raced with another client.
 
-    The number of permits is unknown and might be 1. So a failure is legal if any permit is held, or if another acquire
-    or release runs at the same time.
+    The model does not know the number of permits, so a single held permit may be the last one. A failure is therefore
+    legal if any permit is held, or if another acquire or release runs at the same time.
     """
 
 
@@ -474,7 +472,7 @@ class NullIsRefusal(StrictCondition):
 
 
 class TokenOrFalse(StrictCondition):
-    """Interprets the result of a fencing lock's acquire as the token, or as "the lock was held" if it is false."""
+    """Assumes that an acquire returns a fencing token on success, and false if the lock is already held."""
 
     def fits(self, sample: ResultSample) -> bool:
         return any(parse_success_flag(result) is False for result in sample.results)
@@ -488,9 +486,9 @@ class TokenOrFalse(StrictCondition):
         return OK
 
     def step(self, model: Model, state: State, op: Op) -> State | None:
-        # The acquire was right to fail only if it could not have succeeded in this state. Remove its result before
-        # asking the lock model about that. A successful acquire must return a fencing token, so the result false could
-        # make any acquire look impossible.
+        # A refusal is legal only if the acquire could not have succeeded, so ask the lock model whether it could. Hide
+        # the result false from the model, which expects a fencing token and could reject the acquire for that reason
+        # alone.
         return super().step(model, state, msgspec.structs.replace(op, type=INFO, result=None))
 
 
@@ -504,7 +502,7 @@ class ContendedTokenOrFalse(ContendedCondition, TokenOrFalse):
 class ZeroIsSuccess(Meaning):
     """Assumes that an acquire that returned 0 got the lock. The 0 may be a status code or the first fencing token.
 
-    Pass `uses_results=True` for a lock model that checks tokens, so that the verdict does not list them as ignored.
+    Pass `uses_results=True` if the lock model checks tokens. Otherwise the verdict says that the results were ignored.
     """
 
     name = "zero-granted"
@@ -549,8 +547,8 @@ class ContendedZeroIsRefusal(ContendedCondition, ZeroIsRefusal):
 def _has_ambiguous_zero(sample: ResultSample) -> bool:
     """Returns whether some acquire returned 0, and it is unclear whether 0 means success or refusal."""
     results = sample.results
-    # Only look at operations that other tools recorded. Splitbrain, which sets `op.workload`, records a refused acquire
-    # as `fail`. So in its histories, an `ok` acquire that returned 0 did get the lock.
+    # A result of 0 can mean "refused" only in histories from other tools. Splitbrain, which sets `op.workload`, records
+    # a refused acquire as `fail`. So in its histories, an `ok` acquire that returned 0 did get the lock.
     if not any(_is_zero(op.result) and not op.workload for op in sample.calls):
         return False
     if not all(map(is_integer, results)) or (sample.has_null_result and any(results)):
@@ -561,8 +559,8 @@ def _has_ambiguous_zero(sample: ResultSample) -> bool:
 def _apply_result_as_read(model: Model, state: State | None, op: Op) -> State | None:
     """Checks the result of an update that returns the stored value, such as a put that returns the previous value.
 
-    The result is legal if a read could return it in `state`. Asking the model about a read ensures that updates and
-    reads are held to the same rules. Returns the state after that read, or None if the result is illegal.
+    The model is given a read with the same result, so that updates and reads follow the same rules. Returns the model's
+    next state, or None if the read is illegal in `state`.
     """
     if state is None:
         return None
@@ -635,8 +633,8 @@ class ReplacedValue(OldValue):
             if _apply_result_as_read(sample.model, sample.model.init, op) is None:
                 return False
             unwritten.setdefault(op.key, set()).add(freeze(op.result))
-        # If updates return stored values, then a result that was never written must be the key's initial value. So each
-        # key can have at most one such result.
+        # If updates return what the key held, then a result that nobody wrote must be the key's initial value. A key
+        # has only one initial value, so all such results for the key must be equal.
         return all(len(values) == 1 for values in unwritten.values())
 
     def needs_check(self, op: Op) -> bool:
@@ -737,7 +735,8 @@ def _possible_lengths(model: Model, state: State) -> set[int]:
         return {len(state), len(state.encode())}
     elements = state
     if "get" in model.functions:
-        # A model with `get` is a key-value model, which wraps the list in a one-element tuple. Unwrap it.
+        # A model with a `get` operation is a key-value model. Its state is a tuple whose only element is the stored
+        # value.
         elements = state[0]
         if elements is None:
             elements = ()

@@ -67,8 +67,8 @@ FIELDS = frozenset({"value", *(spelling for spelling, name in _CANONICAL_NAMES.i
 class CallOutcome(enum.StrEnum):
     """The outcome of a request, according to the store's response.
 
-    An operation may be recorded as `ok` although its response reports a rejection. The model then changes its type to
-    `fail`, and saves the outcome in `Op.error`.
+    An operation may be recorded as `ok` although its response reports a rejection. The model then marks the operation
+    as `fail`, and saves the outcome in `Op.error`.
     """
 
     APPLIED = "applied"  # The write took effect, or the read succeeded.
@@ -198,7 +198,7 @@ class VersionLayout:
     Two options settle cases that are ambiguous:
 
     - `versions_are_new`: the version recorded with a write is the one that the write created. By default, it is the
-      version that the client expected to replace. A table can mean either, because one row holds request and response.
+      version that the client expected to replace. A CSV row can mean either, because it holds request and response.
     - `reads_have_store_revision`: a read reports the revision of the whole store, as etcd's response header does. By
       default, a read reports the revision of its key.
     """
@@ -311,10 +311,10 @@ class VersionLayout:
         return payload._replace(parts=outer | payload.parts)
 
     def written_version(self, op: Op) -> Hashable:
-        """Returns the version that was sent with an update, but only if it is ambiguous. Otherwise returns None.
+        """Returns the version in an update's request, so that the caller can work out what that version means.
 
-        For example, a write with "version": 3 may expect to find version 3, or may create version 3. There is no such
-        doubt if the history has explicit conditions such as If-Match.
+        For example, a write with "version": 3 may expect to find version 3, or may create version 3. Returns None for a
+        read, and for a history that states its expected versions explicitly, as with If-Match.
         """
         if op.f in READS or self.has_match_conditions:
             return None
@@ -334,8 +334,8 @@ class VersionLayout:
         elif requested is not None and requested != _ANY_ZOOKEEPER_VERSION:
             conditions.append(VersionCondition(ConditionKind.EQUALS, requested))
             if version == requested:
-                # The response just repeats the version that the request expected, so it does not reveal the new
-                # version.
+                # The request expected some version, and the response has the same one. So the response is only an echo,
+                # and does not reveal the key's new version.
                 version = None
         if version is None and self._results_are_versions:
             version = _normalize_version(self.get_informative_result(op))
@@ -367,7 +367,10 @@ class VersionLayout:
         return _normalize_version(self.parse_response(op).parts.get(self.version_name))
 
     def _collect_statuses(self, op: Op, request: ParsedPayload, response: ParsedPayload) -> list[Any]:
-        """Returns the operation's error and status fields, and its result if that may be a status code or word."""
+        """Returns everything that may say how the operation ended: its error, its status fields, and maybe its result.
+
+        The result is included if it could be a status, such as 404 or "ErrNoKey".
+        """
         statuses = [
             op.error,
             _get_first_present_field(response.parts, _STATUS_NAMES),

@@ -1,7 +1,7 @@
 """Models a key-value store with versions and conditional writes: ETags, version numbers or revisions.
 
-The version that a write created can be unknown, for example after a timeout. The model then tracks what it does know,
-such as "at least 4, but not 6". A later response or conditional write may reveal the exact version.
+The version that a write created can be unknown, for example after a timeout. The model then tracks a lower bound for
+the version, and which versions have been ruled out. A later response or conditional write may reveal the exact version.
 
 `version_field_parsing.py` parses the operations.
 """
@@ -140,7 +140,7 @@ number.
         self.values_by_version: Mapping[Hashable, set[Hashable]] = {}
         # In some stores, a deleted key still has a version. This set holds the (key, version) pairs of such keys.
         self.tombstones: set[Hashable] = set()
-        # The (key, value) pairs of indeterminate writes whose value no other operation read or wrote.
+        # Holds (key, value) for each indeterminate write whose value no other operation read or wrote.
         self.unseen_values: set[Hashable] = set()
         self.unversioned_values: set[Hashable] = set()  # The (key, value) pairs written without a recorded version.
         self.calls: dict[int, tuple[Op, VersionedCall]] = {}  # Caches the parsed form of each operation, by `id(op)`.
@@ -166,9 +166,9 @@ number.
         if any(call.outcome is CallOutcome.REFUSED and call.conditions for call in calls):
             return True
         versions = _collect_versions(calls)
-        # The history has a field that looks like a version, but no conditional write confirms that it is one. Trust the
-        # field only if it is named "etag" or "version". Under another name, it may be the version of a schema, of the
-        # server or of the whole store.
+        # A field looks like the key's version, but no write uses it in a condition, so it could be something else.
+        # Trust the field only if it is named "etag" or "version". Under another name, it may be the version of a
+        # schema, of the server or of the whole store.
         if layout.version_name not in {"etag", "version"} or not versions:
             return False
         is_constant = len(versions) == 1 and versions != {0}
@@ -262,9 +262,9 @@ number.
             names = ["expected"]
         else:
             names = ["expected", "new"]
-        # In a CSV file, one row holds both the request and the response. A write's version column could then hold the
-        # old version or the new one, and both are equally likely. The exception is a history in which rejected writes
-        # have versions. Those writes created no new version, so the column probably holds the old one.
+        # In a CSV file, one row holds both the request and the response. So a write's version could equally well be the
+        # old one or the new one. But if some write was rejected, prefer the old one, because a rejected write creates
+        # no new version.
         are_equally_likely = not layout.has_inline_versions and all(call.outcome not in _REFUSALS for call in calls)
         for name in names:
             choice = _make_meaning_choice("written-version", name)._replace(
@@ -459,7 +459,8 @@ number.
     def _step_refusal(self, entry: VersionedEntry, op: Op, call: VersionedCall) -> VersionedEntry | None:
         """Applies a conditional request that the store rejected, such as "put if the version is 3".
 
-        The rejection is legal only if at least one of the request's conditions can be false. Otherwise returns None.
+        Returns the key's next state. Returns None if all of the request's conditions certainly held, because the store
+        then had no reason to reject it.
         """
         refuting = [self._assume_condition(entry, op.key, condition, holds=False) for condition in call.conditions]
         possible = [state for state in refuting if state is not None]
@@ -470,9 +471,9 @@ number.
     def _assume_condition(
         self, entry: VersionedEntry, key: Hashable, condition: VersionCondition, *, holds: bool
     ) -> VersionedEntry | None:
-        """Updates what is known about a key, given that a condition on its version was true (`holds`) or false.
+        """Returns the key's state after learning whether a condition, such as "the version is 3", was true.
 
-        Returns None if that contradicts the key's state.
+        `holds` says whether the condition was true. Returns None if that contradicts what is known about the key.
         """
         test, version = condition
         if test in {ConditionKind.EXISTS, ConditionKind.ABSENT}:
@@ -609,8 +610,8 @@ number.
     def _may_reveal_hidden_version(self, op: Op, call: VersionedCall) -> bool:
         """Returns whether a read or a rejected write may tell the model a version that it does not know yet.
 
-        For example, the version after a timed-out write may be unknown until a read returns it. The model then records
-        the version in its state, so that read does not count as read-only.
+        For example, the version after a timed-out write may be unknown until a read returns it. Such a read is not
+        read-only for the model, because the model records the version in its state.
         """
         if self.init.value in {SpecialValue.ANYTHING, SpecialValue.ANY_VALUE} or isinstance(
             self.init.version, HiddenVersion
@@ -674,8 +675,8 @@ number.
 def is_version_field_possibly_metadata(history: History) -> bool:
     """Returns whether the history's `version` field may be unrelated metadata, such as a schema or client version.
 
-    A conditional write, such as "put if the version is 3", would show that the field is the key's version. So would a
-    write that was rejected for a version mismatch. The answer is False if the history has either.
+    Returns False if the history has a conditional write, such as "put if the version is 3", or a write rejected for a
+    version mismatch. Both show that the field is the key's version.
     """
     operations = list(history)
     layout = VersionLayout(operations)

@@ -1,7 +1,9 @@
 """Models a store with a change feed: writes and deletes return revisions, and watches deliver the changes.
 
-A stream lives longer than an operation, so each `watch` operation returns the events that arrived on one stream since
-the last such operation. docs/watches.md describes the format, and `checker/watches/` holds the checks.
+A client opens a long-lived stream of changes. The history records the stream as a series of `watch` operations. Each of
+them returns the events that arrived since the previous one.
+
+docs/watches.md describes the format, and `checker/watches/` holds the checks.
 """
 
 from __future__ import annotations

@@ -141,7 +141,7 @@ def _find_reordering(
     `checker/fast/queues.py`).
 
     An element can seem skipped because the queue sent it to a client that had stopped waiting. So one skipped element
-    is tolerated for each receive that returned nil or timed out.
+    is tolerated for each receive that returned nil or has an unknown outcome.
     """
 
     def enqueue_of(receive: Op) -> Op:
@@ -149,8 +149,8 @@ def _find_reordering(
 
     first_deliveries = sorted((receives[0] for receives in deliveries.values()), key=lambda op: enqueue_of(op).invoked)
     enqueue_starts = [enqueue_of(op).invoked for op in first_deliveries]
-    # earliest_from[i] is the delivery in first_deliveries[i:] that completed first. With this table, one lookup shows
-    # whether any element that was enqueued later came out too early.
+    # `first_deliveries` is sorted by when each element's enqueue began. earliest_from[i] is the delivery in
+    # first_deliveries[i:] that completed first. So one lookup shows whether an element was overtaken by a newer one.
     earliest_from = list(accumulate(reversed(first_deliveries), _first_to_complete))[::-1]
     overtaken = []
     for element, enqueue in enqueues.items():

@@ -1,4 +1,4 @@
-"""Checks many keys with few operations each in one compiled search.
+"""Checks many keys together in one compiled search, if each key has only a few operations.
 
 For such a key, setting up a search costs far more than running it. Sharing one search therefore saves most of the time.
 """

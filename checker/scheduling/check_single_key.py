@@ -44,7 +44,7 @@ class KeyResult(msgspec.Struct):
 
 
 class KeyCheck(msgspec.Struct):
-    """One object of the history, with the result of the latest attempt to check it."""
+    """The operations of one key, with the result of the latest attempt to check them."""
 
     key: Hashable
     operations: Sequence[Op]
@@ -168,8 +168,8 @@ def describe_most_concurrent_window(operations: Sequence[Op], position: int) -> 
     if not len(window_starts):
         return ""
 
-    # Ignore the part of the history that starts after the event `position`. `stop` is the index of the first operation
-    # in that part, which begins at a moment when no other operation is running.
+    # The history was cut at the moments when no operation is running. Ignore everything from the first cut after the
+    # event `position` onwards. `stop` is the index of the first ignored operation.
     stop = len(starts)
     later_window_starts = np.flatnonzero(opens_window & (starts > position))
     if len(later_window_starts):

@@ -145,7 +145,7 @@ class KeyScheduler:
         return make_share
 
     def _record_key_result(self, check: KeyCheck, *, hard: bool) -> None:
-        """Marks a key as finished if it has a verdict, or if this was the last attempt to check it (`hard`)."""
+        """Marks a key as finished if it has a verdict. With `hard`, there is no retry, so it is finished regardless."""
         if hard or check.verdict != UNKNOWN:
             self._mark_finished([check])
 

@@ -108,7 +108,7 @@ def can_use_workers(model: Model, *, requested: bool) -> bool:
 
 
 class KeyWorkerPool:
-    """Checks a list of objects in parallel, with at most `workers` processes that share the memory budget equally."""
+    """Checks a history's keys in parallel, in at most `workers` processes that share the memory budget equally."""
 
     def __init__(
         self, model: Model, checks: Sequence[KeyCheck], *, workers: int, hard: bool, meter: BudgetMeter
@@ -153,7 +153,7 @@ class KeyWorkerPool:
             self._kill_all_workers()
 
     def _send_object_to_worker(self, index: int, share: BudgetMeter, on_result: Callable[[KeyCheck], None]) -> None:
-        """Sends an object to an idle or new worker. If no worker can be started, checks the object in this process."""
+        """Asks an idle or new worker to check one key. If no worker can be started, checks the key in this process."""
         check = self._checks[index]
         idle_connections = (connection for connection in self._processes if connection not in self._running)
         connection = next(idle_connections, None) or self._start_worker()

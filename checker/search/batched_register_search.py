@@ -97,7 +97,8 @@ def _build_batch(model: Model, objects: Sequence[SelectedOperations]) -> tuple[P
     object_of_op = object_of_row[arrays.rows]
     all_objects = np.arange(len(objects))
 
-    # Each array below starts with one artificial write of the initial value per object. The real operations follow.
+    # Each array below starts with one added write per register, which sets its initial value. The real operations
+    # follow.
     state_offsets = object_of_op * arrays.state_count
     requires = np.where(arrays.requires == NONE, NONE, state_offsets + arrays.requires)
     produces = np.where(arrays.produces == NONE, NONE, state_offsets + arrays.produces)

@@ -6,8 +6,8 @@ why it is correct. `encode_operations_as_integers.py` lists the pruning rules. `
 allocates the arrays and calls these loops.
 
 An operation is *open* from its invocation until its return. While it is open, it has a small, reusable number called
-its *slot*. A set of open operations is stored as a bit mask, in which bit i stands for the operation in slot i. The
-loops visit such a set with `lowest_set_bit(mask)`, and then clear that bit with `mask &= mask - 1`.
+its *slot*. A set of open operations is stored as a bit mask, in which bit i stands for the operation in slot i. To
+iterate over a mask, the loops take its lowest set bit, and then clear that bit with `mask &= mask - 1`.
 
 Indeterminate operations never return, so they get no slot. Identical ones, such as several timed-out write(1), form a
 *group* and are only counted.
@@ -40,8 +40,8 @@ FINISHED = 1  # All requested events were processed.
 # No valid order includes the operation that just returned, so the search has failed. The arrays still hold the search
 # states from before this return.
 IMPOSSIBLE = 2
-# The search needs a result of the model that is not cached yet. The caller must compute it in Python, for the state and
-# the operation stored in `scalars[MISSING_STATE]` and `scalars[MISSING_CLASS]`.
+# The search needs to know what an operation does in some state, and the answer is not cached yet. The Python caller
+# must ask the model. `scalars[MISSING_STATE]` and `scalars[MISSING_CLASS]` identify the state and the operation.
 MISSING_TRANSITION = 3
 PAUSED = 4  # The sweep paused so that the caller can check the budget.
 OUT_OF_SLOTS = 5  # More than SLOT_COUNT operations are open.
@@ -55,43 +55,46 @@ COUNTER_OVERFLOW = 8
 # Row indices of the array `SweepInput.by_class`. The array has one column per class, which is a set of identical
 # operations such as all write(3).
 OPEN_UPDATES = 0  # For each distinct update, such as write(3): a bit mask of the calls that are still running.
-# Identical indeterminate operations, such as all timed-out write(3), share one column of `SweepMemory.moves`. This row
-# holds the index of that column, or NONE if there is no such column.
+# For each distinct operation, such as write(3): the column of `SweepMemory.moves` that describes its indeterminate
+# calls, or NONE if there is no such column.
 GROUP_MOVE = 1
 BY_CLASS_ROWS = 2
 
 # Column indices of the array `SweepMemory.rows`, in which each row is one search state (configuration).
 STATE = 0
-DONE = 1  # This column holds the bit mask of the open operations that are linearized.
+DONE = 1  # A bit mask of the operations that have not returned yet, but that this search state has already linearized.
 # This column holds a bit mask of the running writes that may already have happened without anyone seeing them.
 #
 # For example, suppose that the search linearizes write(2) while write(1) is running. Then write(1) could have happened
 # just before write(2) and been overwritten at once. So write(1) is "hideable": the search can later count it as done
 # without changing the register's value.
 HIDEABLE = 2
-# This column holds a flag. It is set if the order built so far ends with a plain write or an indeterminate update whose
-# value nothing has read yet.
+# A flag that is set if nothing has read the value of the last linearized update. It is only set for plain writes and
+# for indeterminate updates.
 UNOBSERVED = 3
 NEXT = 4  # The index of the next row in a linked list of rows.
-# The columns from here on count how many indeterminate operations of each kind the search state has linearized.
+# The remaining columns hold counters, one per distinct indeterminate operation, such as a timed-out write(1). Each
+# counter says how many such calls the search state has linearized.
 USED = 5
-# To save memory, two columns of `SweepMemory.rows` get a second use while the search discards redundant search states.
-# _IS_DOMINATED marks a state to discard. _TOTAL_USED counts the indeterminate operations that a state has linearized.
+# These are second names for two columns of `SweepMemory.rows`, which are reused to save memory. While the search
+# discards states, column _IS_DOMINATED marks the redundant ones. Column _TOTAL_USED counts the indeterminate operations
+# that a state has linearized.
 _IS_DOMINATED = UNOBSERVED
 _TOTAL_USED = NEXT
 
-# Row indices of the array `SweepMemory.moves`, which describes the operations that could be linearized next.
+# The array `SweepMemory.moves` describes the operations that could be linearized next. It has one column per operation
+# and one row per property. The constants below are the row indices.
 #
-# Each of the first `SLOT_COUNT` columns describes one running operation. Each further column describes a group of
-# identical indeterminate operations. A variable named `move` holds a column index.
+# The first `SLOT_COUNT` columns are for running operations. Each further column is for a group of identical
+# indeterminate operations. A variable named `move` holds a column index.
 CLASS = 0  # An ID that identical operations share, such as all calls of write(3). It is NONE in an unused column.
 RETURN = 1  # The position of an open operation's return.
-# For each update, a bit mask of the running updates that must be linearized before it. Two concurrent calls of write(1)
-# are interchangeable, so the search saves work by putting the call that returns earlier first.
+# For each update, a bit mask of the identical running updates that must be linearized before it. For example, the order
+# of two concurrent calls of write(1) does not matter. So the search tries only the order in which they return.
 GOES_AFTER = 2
 KIND = 3  # For indeterminate operations: whether they are plain writes or other updates, as an `OpKind`.
-# How many calls of one indeterminate operation, such as a timed-out write(1), have been invoked so far. Calls that are
-# linearized in every order that the search still considers are no longer counted.
+# For a group of identical indeterminate calls, such as timed-out calls of write(1): how many have been invoked so far.
+# Once every search state has linearized one of the calls, that call is subtracted.
 AVAILABLE = 4
 MOVE_ROWS = 5
 
@@ -104,7 +107,8 @@ NO_MOVE = -1
 REQUIRED_BY_OPEN = 0  # A bit mask of the running operations that expect the register to hold a given value.
 # How many of the indeterminate operations invoked so far expect a given value. For example, cas(1, 2) expects 1.
 REQUIRED_BY_INFO = 1
-REQUIRED_BY_FUTURE = 2  # How many operations later in the history expect this value. For example, cas(1, 2) expects 1.
+# How many of the operations that have not been invoked yet expect a given value. For example, cas(1, 2) expects 1.
+REQUIRED_BY_FUTURE = 2
 STATE_ROWS = 3
 
 # Indices into the array `SweepMemory.scalars` for the settings that the Python caller provides.
@@ -122,7 +126,7 @@ CAPACITY = 8  # The maximum number of partial linearizations that the search can
 EVENT = 9  # This entry holds the index of the current event.
 PHASE = 10  # How far the current return event has been processed: NOT_STARTED, _EXTENDING or _PRUNING.
 FRONTIER_SIZE = 11
-REACHED_COUNT = 12  # How many ways to linearize the returning operation the search has found so far.
+REACHED_COUNT = 12  # The number of search states found so far for the current return event.
 QUEUE_SIZE = 13
 CURSOR = 14  # The index of the next search state to process, so that the search can resume after a pause.
 GENERATION = 15  # Hash table entries carry this number, so incrementing it empties the hash tables at no cost.
@@ -145,8 +149,9 @@ NOT_STARTED = 0
 _EXTENDING = 1
 _PRUNING = 2
 
-# Row indices of `SweepMemory.hash_tables`, which holds the two hash tables that detect duplicate search states.
-# An entry holds a row number and a GENERATION number. Entries from an older generation count as empty.
+# `SweepMemory.hash_tables` holds two hash tables that detect duplicate search states. The first two constants below
+# select a table. Each entry holds the index of a search state, and the value of the counter GENERATION when the entry
+# was added. Entries with an older value count as empty.
 _REACHED_TABLE = 0
 _QUEUE_TABLE = 1
 HASH_TABLE_COUNT = 2
@@ -172,11 +177,12 @@ _MAX_COMPARISONS = 64
 class SweepMemory(NamedTuple):
     """Holds the working arrays of the compiled search. The constants above describe their layout.
 
-    Each row of `rows` is one search state (configuration). The array has three regions:
+    Each row of `rows` is one search state, which is one way to linearize the operations so far. The array has three
+    regions:
 
-    - From row 0: the search states before the current return event (the frontier).
+    - From row 0: the search states before the current return event. The code calls these the frontier.
     - From row CAPACITY: the search states after that return.
-    - From row 2 * CAPACITY: the queue of search states that are still being extended.
+    - From row 2 * CAPACITY: a queue of search states that have yet to linearize the returning operation.
 
     `hash_tables` indexes the last two regions.
     """
@@ -242,7 +248,7 @@ def run_breadth_first_search_loop(
 
 @jit_compile_without_refcounting
 def _process_invocation(inputs: SweepInput, memory: SweepMemory, index: int) -> int:
-    """Processes the invocation of an operation that later returns.
+    """Processes the invocation of an operation that is not indeterminate, and returns a status code.
 
     Sets of running operations are stored as bit masks. The new operation gets the lowest free bit, called its slot.
     """
@@ -278,12 +284,12 @@ def _process_invocation(inputs: SweepInput, memory: SweepMemory, index: int) -> 
 
 @jit_compile_without_refcounting
 def _linearize_new_reader(memory: SweepMemory, slot: int) -> bool:
-    """Linearizes a newly invoked read immediately, in every search state whose value matches the read's result.
+    """Linearizes a newly invoked read immediately, in every partial linearization where its result is legal.
 
     Waiting would gain nothing, because a read does not change the value.
 
-    Returns False, and changes nothing, if a result of the model is not in the cache. The Python caller must then add
-    it.
+    Returns False, and changes nothing, if the Python caller must first ask the model whether the read is legal in some
+    state.
     """
     scalars, rows = memory.scalars, memory.rows
     frontier_size = scalars[FRONTIER_SIZE]
@@ -300,10 +306,10 @@ def _linearize_new_reader(memory: SweepMemory, slot: int) -> bool:
 
 @jit_compile_without_refcounting
 def _order_within_class(by_class: Int64Array, moves: Int64Array, op_class: int, slot: int) -> None:
-    """Fixes the order between a newly invoked update and the identical updates that are still running.
+    """Decides in which order to linearize a newly invoked update and the identical updates that are still running.
 
-    For example, if two calls of write(1) overlap, the call that returns first is linearized first. A call that timed
-    out is linearized last.
+    For example, if two calls of write(1) overlap, the call that returns first is linearized first. An indeterminate
+    call is linearized last.
     """
     bit = 1 << slot
     others = by_class[OPEN_UPDATES, op_class]
@@ -370,10 +376,10 @@ def _process_info_op(inputs: SweepInput, memory: SweepMemory, index: int) -> int
 
 @jit_compile_without_refcounting
 def _process_return(inputs: SweepInput, memory: SweepMemory, index: int, max_steps: int) -> int:
-    """Processes a return event: finds all search states in which the operation that returned is linearized.
+    """Processes a return event: extends each partial linearization to include the operation that returned.
 
-    These become the current search states. The search only tries sequences of running operations that end with the
-    returned one. This is enough, and is known as just-in-time linearization (Lowe 2017).
+    Other running updates may be placed before that operation. No update is placed after it yet, because the search can
+    still do that at a later event. This is known as just-in-time linearization (Lowe 2017).
     """
     scalars, rows = memory.scalars, memory.rows
     slot = inputs.slot_of_op[index]
@@ -452,9 +458,10 @@ def _discard_used_info_ops(memory: SweepMemory, by_class: Int64Array) -> None:
 
 @jit_compile_without_refcounting
 def _start_closure(memory: SweepMemory, target: int) -> bool:
-    """Queues the partial linearizations that still have to be extended to include the returning operation.
+    """Starts to process the return of the operation `target`. Returns False if the search's arrays are full.
 
-    Those that already include it are saved for the next event. Returns False if there is no room to store them all.
+    Partial linearizations that lack `target` are queued to be extended. Those that already include it are kept as they
+    are.
     """
     scalars, rows = memory.scalars, memory.rows
     bit = 1 << target
@@ -467,9 +474,9 @@ def _start_closure(memory: SweepMemory, target: int) -> bool:
         if not done & bit:
             if not _enqueue_path(memory, state, done, hideable, 0, row, NO_MOVE):
                 return False
-            # The returning write may also have happened earlier, and been overwritten at once by a concurrent write.
-            # The mask `hideable` lists the writes for which this is possible. For those, also record a search state in
-            # which the write is linearized but the register keeps its value.
+            # If `target` is a write, it may also have taken effect earlier and been overwritten at once. The mask
+            # `hideable` says whether that is possible. If so, also record a search state that counts the write as done,
+            # without changing the register's value.
             if not hideable & bit:
                 continue
         if not _record_reached_configuration(memory, state, done | bit, hideable, bit, row, NO_MOVE):
@@ -479,7 +486,10 @@ def _start_closure(memory: SweepMemory, target: int) -> bool:
 
 @jit_compile_without_refcounting
 def _extend_queued_paths(memory: SweepMemory, target: int, max_steps: int) -> int:
-    """Extends every search path in the queue, including the paths that are queued along the way."""
+    """Tries to append one more operation to each queued partial linearization, and returns a status code.
+
+    Results that still lack the operation `target` join the queue, and are processed in turn.
+    """
     scalars = memory.scalars
     width = scalars[BEAM_WIDTH]
     while scalars[CURSOR] < scalars[QUEUE_SIZE]:
@@ -506,9 +516,9 @@ def _extend_path(memory: SweepMemory, row: int, target: int) -> int:
     scalars, rows, moves = memory.scalars, memory.rows, memory.moves
     candidates = scalars[OPEN] & ~rows[row, DONE] & ~scalars[READERS]
     if rows[row, UNOBSERVED]:
-        # Do not try to overwrite a value that nothing has read yet. For example, skip write(2) directly after write(1).
-        # This loses no valid order, because the search also tries write(2) alone, and can later insert write(1) just
-        # before it.
+        # Skip orders in which a write is overwritten before anything reads it, such as write(1) directly followed by
+        # write(2). Another branch of the search covers that case. It applies only write(2), and notes that write(1) may
+        # have happened unseen.
         candidates &= ~scalars[BLIND_WRITES]
     updates = _filter_legal_slots(memory, rows[row, STATE], candidates)
     if updates == UNKNOWN:
@@ -553,8 +563,9 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
     # write(1) and A returns first, then B waits until A is linearized. A call that timed out never returns, so it goes
     # last.
     must_go_first = moves[GOES_AFTER, move] & ~done
-    # Exception: B need not wait if A may already have happened and been overwritten, but B cannot have. The two calls
-    # cannot simply swap places then, so both orders must be tried.
+    # Identical updates are normally tried in only one order. But suppose that the update due to go first may already
+    # have happened and been overwritten, and that this update cannot have. The two are then not interchangeable, so
+    # this update need not wait.
     if not hideable & bit:
         must_go_first &= ~hideable
     if must_go_first:
@@ -569,17 +580,16 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
     if is_blind:
         next_hideable |= scalars[BLIND_WRITES] & ~next_done
     if is_info and next_state == state and next_hideable == hideable:
-        # Skip an indeterminate operation that changes neither the value nor the mask `hideable`. That mask lists the
-        # running writes that may already have happened and been overwritten.
+        # Skip an indeterminate operation that changes nothing: neither the register's value, nor the set of running
+        # writes that may have been overwritten unseen (`hideable`).
         #
-        # A write that keeps the value can still be needed to overwrite a concurrent write. For example, a register
-        # holds 1, and three calls overlap: write(2), cas(1, 3) and a timed-out write(1). A later read returns 3. The
-        # only valid order is write(2), write(1), cas(1, 3). The search finds it by applying write(1) first, which adds
-        # write(2) to `hideable`.
+        # The value alone is not enough to decide. Suppose that a register holds 1 while write(2) is running. A
+        # timed-out write(1) keeps the value, but it may have overwritten write(2). That can be the only way to explain
+        # why nobody read 2.
         return CONTINUE
-    # Skip a plain write or an indeterminate update if nothing could read its value next. This loses no valid order. The
-    # write can still be inserted later, just before the write that overwrites it. The indeterminate update can be left
-    # out entirely.
+    # Skip this update if no read or cas could directly follow it and see its value. This loses no valid order. An
+    # ordinary write can still be counted later as overwritten unseen. An indeterminate update need not take effect at
+    # all.
     if is_unobserved and move != target:
         has_observer = _can_any_op_observe_state(memory, next_state, done)
         if has_observer == UNKNOWN:
@@ -607,9 +617,9 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
 
 @jit_compile_without_refcounting
 def _can_any_op_observe_state(memory: SweepMemory, state: int, done: int) -> int:
-    """Returns 1 if an operation that looks at the value, such as a read or a cas, could come next. Otherwise returns 0.
+    """Returns 1 if a pending operation that depends on the model's state, such as a read, is legal in `state`.
 
-    Returns UNKNOWN if the Python caller must first compute a state transition that is not cached yet.
+    Otherwise returns 0. Returns UNKNOWN if the Python caller must first ask the model about one of the operations.
     """
     scalars, moves = memory.scalars, memory.moves
     observers = _filter_legal_slots(memory, state, scalars[OPEN] & ~done & ~scalars[BLIND_WRITES])
@@ -704,9 +714,9 @@ def _enqueue_path(
 ) -> bool:
     """Queues a partial linearization to be extended later, unless it is redundant. Returns False if the queue is full.
 
-    For example, suppose that two partial linearizations are alike, except that one has used up an extra timed-out
-    write. That one is redundant, because it has fewer options left. This rule also stops useless loops, such as
-    alternating between a timed-out write(1) and a timed-out write(2).
+    For example, suppose that two partial linearizations are alike, except that one includes an extra timed-out write.
+    That one is redundant, because the other can still use the write later. This rule also stops useless loops:
+    timed-out writes of 1, 2 and 1 end in the same value as the first write alone.
     """
     scalars, rows, hash_tables = memory.scalars, memory.rows, memory.hash_tables
     row = 2 * scalars[CAPACITY] + scalars[QUEUE_SIZE]
@@ -729,12 +739,12 @@ def _enqueue_path(
 
 @jit_compile_without_refcounting
 def _is_redundant_path(scalars: Int64Array, rows: Int64Array, other: int, row: int) -> bool:
-    """Returns whether the partial linearization `row` can be dropped, because the queue has one that is as good.
+    """Returns whether the partial linearization `row` is redundant, given a linked list of similar ones at `other`.
 
-    `other` starts a linked list of entries that differ from `row` only in which indeterminate operations they include.
-    An entry is as good if it includes only a subset of those in `row`, because it can still add the rest later.
+    The list's entries differ from `row` only in which indeterminate operations they have used. `row` is redundant if it
+    has used all the indeterminate operations of some entry, because that entry can still use the rest later.
 
-    If the setting FEWEST_USED is off, only an exact duplicate counts.
+    If the setting FEWEST_USED is off, only an exact duplicate is redundant.
     """
     while other != NONE:
         if scalars[FEWEST_USED]:
@@ -829,19 +839,20 @@ def _get_used_info_op_count(rows: Int64Array, row: int, group: int) -> int:
 
 @jit_compile_without_refcounting
 def _add_to_used_info_op_count(rows: Int64Array, row: int, group: int, count: int) -> None:
-    """Records that the search state `row` has linearized `count` more indeterminate operations of the kind `group`.
+    """Adds `count` to the number of calls from `group` that the partial linearization `row` includes.
 
-    The caller must ensure that the 16-bit counter does not overflow.
+    A group is a set of identical indeterminate calls. The number is stored in 16 bits, and the caller must ensure that
+    it does not overflow.
     """
     rows[row, USED + group // COUNTERS_PER_WORD] += count << (group % COUNTERS_PER_WORD * _COUNTER_BITS)
 
 
 @jit_compile_without_refcounting
 def _has_used_no_more_info_ops(rows: Int64Array, row: int, other: int) -> bool:
-    """Returns whether search state `other` has linearized all the indeterminate operations that state `row` has.
+    """Returns whether the search state `row` has used no more indeterminate operations than the search state `other`.
 
-    Identical operations are only counted. For example, if `row` has linearized two timed-out calls of write(1), then
-    `other` needs at least two.
+    Each distinct operation is compared separately. For example, if `row` has linearized two timed-out calls of
+    write(1), then `other` must have linearized at least two.
     """
     top_bits = uint64(_COUNTER_TOP_BITS)
     for word in range(USED, rows.shape[1]):
@@ -862,15 +873,14 @@ def _dominates(scalars: Int64Array, rows: Int64Array, strong: int, weak: int) ->
     """
     done, hideable, weak_done = rows[strong, DONE], rows[strong, HIDEABLE], rows[weak, DONE]
     differing = done ^ weak_done
-    # To replace the search state `weak`, the state `strong` must have linearized the same operations, with two
+    # The search state `strong` makes `weak` redundant only if both have linearized the same operations, with two
     # exceptions:
     # - `strong` may have linearized extra reads.
-    # - `strong` may lack a write that it can still insert earlier, just before another write that overwrites it.
+    # - `strong` may lack a write, if `strong` can still count that write as overwritten unseen.
     if differing & ~((differing & hideable & ~done) | (differing & done & scalars[READERS])):
         return False
-    # To replace the search state `weak`, the state `strong` must keep all its options. One option is to insert a
-    # running write earlier, just before a write that overwrites it (HIDEABLE). Check this for each write that neither
-    # state has linearized.
+    # Consider each running write that neither search state has linearized. If the state `weak` can count the write as
+    # overwritten unseen, then the state `strong` must be able to do the same.
     if rows[weak, HIDEABLE] & ~weak_done & ~done & ~hideable:
         return False
     return _has_used_no_more_info_ops(rows, strong, weak)
@@ -897,8 +907,8 @@ def _drop_dominated_configurations(
         if scalars[STEPS] >= max_steps:
             return False
         row = start + scalars[CURSOR]
-        # A search state can make another one redundant only if the object has the same value in both. So use the hash
-        # table to find the linked list of the search states that have this value.
+        # A search state can make another one redundant only if both have the same model state, such as a register's
+        # value. So use the hash table to find the linked list of the search states with this model state.
         bucket = hash_int(rows[row, STATE]) & mask
         head = NONE
         while hash_tables[_REACHED_TABLE, bucket] >> _ROW_BITS == generation:
@@ -945,9 +955,9 @@ def _mark_dominated_configurations(scalars: Int64Array, rows: Int64Array, row: i
 
 @jit_compile_without_refcounting
 def _truncate_to_beam(scalars: Int64Array, rows: Int64Array, group_count: int) -> None:
-    """Keeps only the BEAM_WIDTH search states that have linearized the fewest indeterminate operations.
+    """Keeps only BEAM_WIDTH partial linearizations, preferring those with the fewest indeterminate operations.
 
-    Ties go to the earlier rows.
+    On a tie, the one that is stored first is kept.
     """
     start = scalars[CAPACITY]
     end = start + scalars[REACHED_COUNT]
@@ -955,8 +965,8 @@ def _truncate_to_beam(scalars: Int64Array, rows: Int64Array, group_count: int) -
         rows[row, _TOTAL_USED] = 0
         for group in range(group_count):
             rows[row, _TOTAL_USED] += _get_used_info_op_count(rows, row, group)
-    # The beam search keeps the BEAM_WIDTH search states that have used the fewest indeterminate operations. Find the
-    # highest such count among the states that it keeps.
+    # The search states that have used the fewest indeterminate operations are kept. Find `cutoff`, the smallest number
+    # such that at least BEAM_WIDTH states have used at most that many.
     cutoff = 0
     while _count_rows_up_to(rows, start, end, cutoff) < scalars[BEAM_WIDTH]:
         cutoff += 1

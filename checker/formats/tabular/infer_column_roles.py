@@ -167,7 +167,10 @@ def _column_name(header_cell: Any, number: int) -> str:
 
 
 def _correct_role_by_content(role: str | None, name: str, cells: Sequence[Any]) -> str | None:
-    """Corrects misleading names. People often put the function under "type", and the status under "result"."""
+    """Returns what a column holds, judging by its cells if its name is misleading.
+
+    For example, a column named "type" may hold "read" and "write". A column named "result" may hold "ok" and "fail".
+    """
     if role == "type" and is_http_status_field_name(name) and are_http_statuses(cells):
         return (
             None  # Leave HTTP status columns without a role. `set_outcomes_from_http_statuses` interprets them later.

@@ -116,7 +116,10 @@ def rename_aliased_fields(event: dict[str, Any]) -> bool:
 
 @lru_cache(1 << 10)
 def _find_aliases(names: tuple[str, ...]) -> dict[str, str]:
-    """Maps each of an event's field names that is an unambiguous alias to the standard name."""
+    """Returns a dict from an event's non-standard field names to the standard names that they stand for.
+
+    A name is left out if another field of the event could stand for the same standard name.
+    """
     names_by_role: dict[str | None, list[str]] = {}
     for name in names:
         role, _ = parse_column_name(name)
@@ -137,7 +140,7 @@ class ResultFields:
     """Handles events that record the response in a separate field such as `result`, instead of in `value`.
 
     The checker expects the response in a completion's `value`. For example, add(1) may complete with {"value": 1,
-    "result": 5}. Here `value` only repeats the argument, so it is replaced with 5. Table rows follow the same rule.
+    "result": 5}. This class changes that to {"value": 5}. The reader of tables, such as CSV files, does the same.
     """
 
     def __init__(self) -> None:
@@ -175,8 +178,8 @@ def reject_unrecognized_value_field(events: Sequence[Mapping[str, Any]]) -> None
         candidates = [event for event in events if event.get("f") == f and event.get("type") in {None, event_type}]
         if any("value" in event for event in candidates):
             continue
-        # These events have no `value` field, so look for an unknown field that may hold the value. If other kinds of
-        # operation have a field in addition to `value`, that field has a different purpose, so skip it.
+        # These events have no `value` field, so look for an unknown field that may hold the value. Skip any field that
+        # also occurs in operations that do use `value`, because such a field must hold something else.
         other_functions = functions_with_values - {f}
         unrelated_names = set(chain.from_iterable(event for event in events if event.get("f") in other_functions))
         for name in chain.from_iterable(candidates):
@@ -271,9 +274,8 @@ class _TableReader:
         self._columns, self._extra_columns = assign_column_roles(header, [row.cells for row in rows])
         self._header_text = ", ".join(str(cell) for cell in header if normalize_cell(cell))
         self._warnings: list[str] = []
-        # Find out whether the table has a result column. If all results are nil, that column is empty and is missing
-        # from `self._columns`, so search the header instead. A column named "result" does not count if it only holds
-        # statuses such as "ok".
+        # Look for a result column in the header, because `self._columns` omits empty columns. A result column is empty
+        # if all results are nil. Do not count a column named "result" that holds only statuses such as "ok".
         result_positions = {position for position, name in enumerate(header) if is_result_column_name(str(name))}
         if "type" in self._columns:
             result_positions.discard(self._columns["type"].position)
@@ -323,9 +325,9 @@ class _TableReader:
             or not self._has_http_statuses(result)
         ):
             return False
-        # A result of 200 could be an HTTP status, or the value that a read returned. If the table has no value column,
-        # the values must be somewhere else. So assume HTTP statuses only if there is also a column with an unknown
-        # name.
+        # A result of 200 could be an HTTP status, or the value that a read returned. It can only be a status if another
+        # column holds the values. So if there is no `value` column, require a column with an unknown name, which might
+        # hold them.
         if value is None:
             codes = {status_code(row.cells[result.position]) for row in self._rows} - {None}
             has_unknown_column = not all(is_known_column_name(column.name) for column in self._extra_columns)
@@ -343,10 +345,10 @@ class _TableReader:
         self._extra_columns += [self._columns.pop(role) for role in roles if role in self._columns]
 
     def _iter_filled_cells(self, event_types: Sequence[str | None]) -> Iterator[dict[str, Any]]:
-        """Yields each row as a dict of its non-empty cells.
+        """Yields each row as a dict of its non-empty cells, plus the entries "f" and "type".
 
-        If the table has one row per event, the entry "type" is the event type, such as invoke or ok. If it has one row
-        per operation, that entry is None.
+        If each row is an event, "type" is the event type, such as invoke or ok. If each row is a whole operation,
+        "type" is None.
         """
         names = {column.position: role for role, column in self._columns.items()}
         if "result" in self._columns:

@@ -110,31 +110,35 @@ class TimeUnit(NamedTuple):
 
 
 def _epoch_units_ns(numbers: npt.NDArray[Any]) -> Integers:
-    """Guesses from each number's size whether it is a Unix timestamp in seconds, milliseconds or a smaller unit.
+    """Guesses the unit of each Unix timestamp from its size, and returns an array of the units in nanoseconds.
 
-    Returns the length of that unit in nanoseconds, or 0 if the number is not a plausible Unix timestamp in any unit.
+    For example, 1,700,000,000 is in seconds, so its entry is 10**9. The entry is 0 for a number that is not a plausible
+    Unix timestamp in any unit.
     """
     return _EPOCH_UNITS_NS[np.searchsorted(_EPOCH_RANGE_BOUNDS, numbers, side="right")]
 
 
 def infer_time_unit(numbers: npt.NDArray[Any], *, has_decimal_point: bool = False) -> TimeUnit:
-    """Infers the unit of numeric times. `has_decimal_point` means that at least one was written with a point.
+    """Infers the unit of numeric times. Set `has_decimal_point` if some time was written like 1.5 or 2.0.
 
-    Unix timestamps are recognized by their magnitude. Other times are seconds if they have fractions, and otherwise
-    nanoseconds. If that would imply an implausible event rate, they are milliseconds.
+    Unix timestamps are recognized by their size. Other times are taken as seconds if they have fractions, and as
+    nanoseconds if they are integers. Milliseconds are chosen instead if the events would be implausibly far apart or
+    close together.
     """
     mean_interval = (numbers.max() - numbers.min()) / len(numbers)
     could_be_seconds = mean_interval < _MAX_PLAUSIBLE_INTERVAL_SECONDS
     too_fast_for_nanoseconds = mean_interval < _MIN_PLAUSIBLE_INTERVAL_NS
-    # Times such as 1.25 are probably in seconds. Times such as 1.0 and 2.0 are treated the same way, unless the events
-    # would then be implausibly far apart.
+    # A fraction, as in 1.25, suggests that the unit is seconds. But times such as 1.0 and 2.0 may just be integers with
+    # a decimal point. Count those as fractional only if seconds would give plausible gaps between the events.
     is_fractional = has_decimal_point and bool(could_be_seconds or np.any(numbers % 1))
 
     epoch_units = set(np.unique(_epoch_units_ns(numbers)).tolist())
     if 0 not in epoch_units:
         # The numbers may be Unix times, or nanoseconds since boot. For example, 1,700,000,000 is either a Unix time in
-        # seconds or 1.7 s of uptime. So Unix times in seconds or milliseconds need more evidence. Those in microseconds
-        # or nanoseconds do not, because an uptime would take weeks to grow that large.
+        # seconds or 1.7 s of uptime.
+        #
+        # Assume Unix times if the numbers have fractions, or are too close together to be nanoseconds. Also assume so
+        # if they are as large as Unix times in microseconds, because an uptime would take weeks to grow that large.
         is_unambiguous = len(epoch_units) > 1 or epoch_units <= {_MICROSECOND, 1}
         if is_unambiguous or is_fractional or too_fast_for_nanoseconds:
             return TimeUnit(nanoseconds=None)
@@ -296,8 +300,8 @@ def _from_datetime_object(value: datetime | date | time | timedelta) -> Timestam
 class LateFractionError(Exception):
     """Raised when a time such as 2.5 appears, although the first events had only integer times.
 
-    The time unit was guessed from those first events and may be wrong. So the caller must start over, and guess the
-    unit from all events.
+    The time unit was guessed from those integers, but a fraction suggests a different unit, such as seconds. So the
+    caller must start over, and guess the unit from all events.
     """
 
 
