@@ -59,8 +59,8 @@ class Reductions(NamedTuple):
     # other one can still linearize those operations later, so it has more options.
     fewest_used: bool = True
     dominance: bool = True  # Drop a search state if another search state allows all of the same continuations.
-    # Treat all register values as one value if no remaining read or cas expects them. This shrinks the search. Only the
-    # compiled search implements this rule.
+    # Merge the register values that no remaining read or cas expects. Nothing can tell those values apart, so the
+    # search can treat them as one value. Only the compiled search implements this rule.
     merging: bool = True
 
 
@@ -108,8 +108,8 @@ class Sweep:
         self.width = width
         self.relaxed = relaxed
         self.reductions = reductions
-        # One entry for each distinct indeterminate operation. For example, all timed-out write(3) share one entry. The
-        # search counts how many of each it has linearized, in tuples (`used`) that have the same order as this list.
+        # Lists the distinct indeterminate operations. For example, five timed-out write(3) make one entry. In a search
+        # state, `used[i]` counts how many operations of entry i are linearized.
         self.info_classes = list(problem.info_ops_by_class)
         # Counts the indeterminate operations invoked so far, separately for each class of identical operations.
         self.available = dict.fromkeys(self.info_classes, 0)
@@ -118,17 +118,19 @@ class Sweep:
         self.readers: dict[int, int] = {}
         # The running updates, such as writes and cas operations. Maps each one's index to its bit in the bit masks.
         self.updates: dict[int, int] = {}
-        self.blind_bits = 0  # The bit mask of the open writes that ignore the old state (blind writes).
+        self.blind_bits = 0  # The bit mask of the running unconditional writes, which ignore the old state.
         self.frontier: dict[_Configuration, Trail | None] = {(0, 0, 0, (0,) * len(self.info_classes)): None}
-        # Holds every state of the model that the search reached while it processed the latest return event. The set
-        # normally starts empty at each return. After the event index `watched_from`, it keeps growing instead.
+        # The states of the model that the search reached while it processed the latest return event. Normally each
+        # return resets the set. A caller that needs the states over a longer period passes the period's first event
+        # index as `watched_from`. Later returns then add to the set.
         self.visited_states: set[int] = set()
         self._watched_from = watched_from
 
     def decide(self) -> Outcome:
-        """Checks linearizability. Gives up if more than `limit` partial linearizations are possible at one event.
+        """Checks whether the history is linearizable, and returns `Valid`, `Invalid` or `GaveUp`.
 
-        Raises `OutOfBudgetError`.
+        The search gives up if it has to track more than `limit` possible orders at once. Raises `OutOfBudgetError` if
+        the budget runs out.
         """
         result = self.run()
         if result.give_up_reason is not None:
@@ -238,20 +240,21 @@ class Sweep:
         _, done, hideable, used = strong
         _, weak_done, weak_hideable, weak_used = weak
         differing = done ^ weak_done
-        # `strong` can replace `weak` only if both have linearized the same running operations, with two exceptions:
+        # The search state `strong` can replace the search state `weak` only if both have linearized the same running
+        # operations. There are two exceptions:
         # - `strong` may have linearized extra reads, because a read changes nothing.
-        # - `strong` may lack a write that is in its `hideable` mask. It can add such a write at any time without
-        #   changing the state, because another write may have overwritten it.
+        # - `strong` may lack a write that could have been overwritten already. `strong` can insert that write later,
+        #   just before the write that overwrote it, and the state stays the same.
         if differing:
             reader_bits = sum(self.readers.values())
             if differing & ~((differing & hideable & ~done) | (differing & done & reader_bits)):
                 return False
-        # `strong` can replace `weak` only if it has all the options that `weak` has. One such option is to treat a
-        # running write as already overwritten. `hideable` lists the writes for which that is possible.
+        # Suppose that the search state `weak` can treat a running write as already overwritten, but the search state
+        # `strong` cannot. Then `weak` may succeed where `strong` fails, so `weak` must be kept.
         if weak_hideable & ~weak_done & ~done & ~hideable:
             return False
-        # Each indeterminate operation can take effect only once. So the search state `strong` can replace the search
-        # state `weak` only if it has not linearized more copies of any indeterminate operation.
+        # A linearized indeterminate operation cannot be used again. So for each set of identical indeterminate
+        # operations, the search state `strong` must have at least as many left as the search state `weak`.
         return all(count <= weak_count for count, weak_count in zip(used, weak_used, strict=True))
 
 
@@ -260,11 +263,11 @@ def _count_info_ops_used(configuration: _Configuration) -> int:
 
 
 class _Path(NamedTuple):
-    """A partial linearization that is still being extended, because it lacks the operation that has just returned."""
+    """An unfinished order of operations. The search extends it until it includes the operation that just returned."""
 
     configuration: _Configuration
-    # True if this partial linearization ends with an unconditional write or an indeterminate operation, and no read has
-    # seen the result yet.
+    # True if the last operation in this order is an unconditional write or is indeterminate, and no read has seen its
+    # result. The search then does not try an unconditional write next, because that write would erase the result.
     is_unobserved: bool
     trail: Trail | None
 
@@ -279,8 +282,8 @@ class _Closure:
         self.sweep = sweep
         self.target = target  # The index of the operation whose return event is being processed.
         self.target_bit = sweep.bits[target]
-        # The result: each search state in which `target` is linearized, mapped to one order of operations that reaches
-        # it.
+        # The search states that are possible once the operation `target` has returned. Each maps to one order of
+        # operations that leads to that state.
         self.reached: dict[_Configuration, Trail | None] = {}
         self.states: set[int] = set()  # Every state of the model that the search has tried so far for this event.
         self._queue: list[_Path] = []
@@ -303,8 +306,8 @@ class _Closure:
                 self._record_reached_configuration(configuration, trail)
                 continue
             if hideable & bit:
-                # Another write was linearized while this write was running. So this write may have taken effect just
-                # before the other one, which overwrote it. Record that possibility, in which the state stays the same.
+                # The write that is returning, A, was still running when another write, B, was linearized. So A may have
+                # taken effect just before B. Record that order too. B overwrote A, so the state stays the same.
                 self._record_reached_configuration((state, done | bit, hideable, used), (trail, ~self.target))
             self._enqueue_path(_Path(configuration, is_unobserved=False, trail=trail))
         max_beam_paths = BEAM_PATHS_PER_CONFIGURATION * sweep.width
@@ -320,9 +323,10 @@ class _Closure:
         return True
 
     def _record_reached_configuration(self, configuration: _Configuration, trail: Trail | None) -> None:
-        """Records a search state that is possible after the current return event.
+        """Records one possible outcome (search state) of the return event that is being processed.
 
-        The operation that returned is removed from the bit masks, so that a later operation can reuse its bit.
+        A search state has one bit for each running operation. The bit of the operation that returned is cleared here,
+        so that a later operation can reuse the bit.
         """
         state, done, hideable, used = configuration
         self.states.add(state)
@@ -331,8 +335,9 @@ class _Closure:
     def _enqueue_path(self, path: _Path) -> None:
         """Queues a partial linearization to be extended later, unless it is redundant.
 
-        It is redundant if it only adds indeterminate operations to a queued one, and ends in the same state. Without
-        this check, the search could loop, for example by alternating a timed-out write(1) and a timed-out write(2).
+        An order A is redundant if a queued order B ends in the same state, and A differs from B only by having extra
+        indeterminate operations. Without this check, the search could loop, for example by alternating a timed-out
+        write(1) and a timed-out write(2).
         """
         state, done, hideable, used = path.configuration
         self.states.add(state)
@@ -348,9 +353,9 @@ class _Closure:
     def _extend_by_open_updates(self, path: _Path) -> None:
         """Tries each running update as the next operation of a partial linearization.
 
-        To save work, a write is not tried directly after another write that nothing has seen. Such orders are covered
-        in another way. For write(1), write(2), the search first linearizes only write(2). When write(1) returns, the
-        search inserts it just before write(2).
+        To save work, this skips orders such as write(1), write(2), where nothing sees the 1. No linearization is lost.
+        The search first linearizes write(2) alone. When write(1) returns, the search inserts write(1) just before
+        write(2).
         """
         sweep = self.sweep
         problem = sweep.problem
@@ -405,9 +410,9 @@ class _Closure:
             ):
                 continue
             if any(not bit & (done | hideable) for bit in self._updates_by_class.get(op_class, {}).values()):
-                # Skip this indeterminate operation for now, because an identical update is running that is known to
-                # succeed. That update has to be linearized before it returns, so it goes first. The indeterminate
-                # operation can still be linearized at any later time.
+                # A running update does the same as this indeterminate operation, and is known to succeed. Prefer that
+                # update, because it has a deadline: it must be linearized before it returns. The indeterminate
+                # operation has no deadline, so it can wait.
                 continue
             next_used = used
             if not sweep.relaxed:
@@ -422,8 +427,9 @@ class _Closure:
     def _record_extended_path(self, path: _Path) -> None:
         """Stores a partial linearization that has just grown by one operation.
 
-        First, this adds every running read that returns the new value. If the linearization then contains the operation
-        `self.target`, it is finished and goes into `reached`. Otherwise it is queued to grow further.
+        Running reads that match the new state are linearized at once. The goal is to linearize the operation that has
+        just returned (`self.target`). An order that has met this goal goes into `reached`. Any other order is queued to
+        grow further.
         """
         (state, done_before, hideable, used), is_unobserved, trail = path
         done = done_before
@@ -444,9 +450,9 @@ class _Closure:
         only the order that starts with A's write. The other order adds nothing, because the two writes can swap places.
         """
         returned = self.sweep.problem.returned
-        # Two identical writes, A and B, cannot always swap places. Suppose that a third write was linearized after A
-        # began, but before B began. Then only A can be placed before the third write, as `hideable` records. In that
-        # case both orders must be tried.
+        # Two identical writes, A and B, cannot always swap places. Suppose that A began, then a third write C was
+        # linearized, and then B began. A may have taken effect before C, but B cannot have. In that case both orders of
+        # A and B must be tried.
         return any(
             not done & other_bit and returned[other] < returned[index] and (not hideable & other_bit or hideable & bit)
             for other, other_bit in self._updates_by_class.get(self.sweep.problem.classes[index], {}).items()
@@ -455,9 +461,9 @@ class _Closure:
     def _can_any_op_observe_state(self, state: int, done: int) -> bool:
         """Checks whether a pending operation could see the value `state`, such as a read that returns that value.
 
-        If none could, the search postpones the write of that value. This misses no linearization. If the write is
-        indeterminate, it need not take effect at all. If it succeeded, the search can still place it just before
-        another write, which overwrites it.
+        If none could, the search postpones writing that value. This misses no linearization. An indeterminate write
+        need not take effect at all. A successful write is tried again when it returns, and can then also be inserted
+        before a write that overwrote it.
         """
         if (state, done) not in self._has_observer_cache:
             sweep = self.sweep
@@ -490,8 +496,8 @@ def reconstruct_linearization(problem: Problem, trail: Trail | None) -> list[int
         if entry >= 0:
             order.append(entry)
             continue
-        # A negative entry, `~index`, stands for a write that was overwritten before anything saw it. Insert it just
-        # before the write that overwrote it, which is the last unconditional write in `order` so far.
+        # A negative entry, `~index`, stands for a write that was overwritten before anything saw its value. The
+        # overwriting write is the last unconditional write in `order` so far. Insert the entry just before that write.
         hiding_write = next(i for i in reversed(range(len(order))) if problem.kinds[order[i]] == OpKind.BLIND)
         order.insert(hiding_write, ~entry)
     return order

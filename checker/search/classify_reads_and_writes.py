@@ -25,11 +25,10 @@ _TIME_DIVISOR = 20
 def infer_operation_effects(arrays: ProblemArrays, transitions: Transitions, meter: BudgetMeter) -> ProblemArrays:
     """Classifies each operation as a read, an unconditional write or another update, by trying it in every state.
 
-    Where possible, this also finds the state before and after each operation, such as 1 and 2 for cas(1, 2). If the
-    model has too many states to try, the input is returned unchanged.
+    Every reachable state must be tried, because an operation may look like a read in one state and change another
+    state. If the model has too many states to try, the input is returned unchanged.
 
-    The classification is reliable only because it covers every state that the operations can reach. An operation that
-    changes nothing in the states seen so far could still change another state.
+    Where possible, this also finds the state before and after each operation, such as 1 and 2 for cas(1, 2).
     """
     next_states = _explore_all_states(arrays, transitions, meter)
     if next_states is None:

@@ -101,8 +101,9 @@ class CompiledSweep:
         if self._width:
             return GaveUp(f"a beam of {self._width} configurations found no order")
         if self._relaxed:
-            # The history is invalid, but do not blame the operation at which the search failed. This search lets each
-            # indeterminate operation take effect many times, so it may have overlooked an earlier violation.
+            # The history is invalid, but the first impossible operation is unknown. A relaxed search lets each
+            # indeterminate operation take effect many times. So the search may have passed the first violation without
+            # noticing, and failed only at a later one.
             return Refuted()
         return Refuted((result.impossible_op,))
 
@@ -161,7 +162,7 @@ class CompiledSweep:
         )
 
     def _add_group_columns(self) -> None:
-        """Enlarges the search's arrays, at least doubling how many distinct indeterminate operations they can track."""
+        """Makes room to track more distinct indeterminate operations. The capacity at least doubles."""
         moves = self._memory.moves
         group_count = moves.shape[1] - SLOT_COUNT
         new_group_count = max(_MIN_NEW_GROUPS, group_count)
@@ -209,14 +210,15 @@ class CompiledSweep:
         scalars[kernel.GENERATION] = 0
 
     def copy_with_reader(self, index: int, state: int) -> CompiledSweep:
-        """Returns a copy of this search in which one operation is replaced by a read that returns `state`.
+        """Returns a copy of this search in which the operation at `index` is replaced by a read that returns `state`.
 
-        `index` identifies the operation, and the search must not have reached it yet. If the new read is linearizable,
-        then the object may have held that value during the operation.
+        Running the copy shows whether the object could have held the value `state` during the original operation. This
+        must be called before the search reaches the operation's invocation.
         """
         inputs = self._input
         memory = copy.deepcopy(self._memory)
-        # Give the new read a class number of its own. The search treats operations with the same number as identical.
+        # The search treats operations with the same class number as identical. The new read may differ from all
+        # existing operations, so give it an unused number.
         classes = inputs.classes.copy()
         classes[index] = len(memory.steps.requires)
         kinds = inputs.kinds.copy()

@@ -41,8 +41,9 @@ from .numba_helpers import compile_with_numba, hash_int, look_up_next_state, low
 # operation was linearized.
 _SUCCESS = 0
 _EXHAUSTED = 1  # The search has no moves left to try.
-# The compiled code cannot call the model, and needs the result of a step that is not cached yet. The Python caller must
-# ask the model for that result and then resume the search. `cursor[_MISSING_KEY]` says which step is meant.
+# The compiled code needs to know what an operation does in some state, but the answer is not cached. Only Python can
+# ask the model. So the caller must cache the answer and then resume the search. `cursor[_MISSING_KEY]` identifies the
+# state and the operation.
 _MISSING_TRANSITION = 2
 _OUT_OF_NODES = 3  # The array of visited search nodes is full, or the search has made no progress for too long.
 _PAUSED = 4  # The search paused so that the caller can check the budget.
@@ -61,9 +62,9 @@ _REHASH_CHUNK_NODES = 1 << 17
 _HASH_BYTES_PER_NODE = 20
 """An upper bound on the memory per node in `_NodeStore.buckets` and `_NodeStore.next_node`."""
 
-# A search node counts the indeterminate operations that it has linearized, with one counter for each distinct
-# operation. Four 16-bit counters are packed into one 64-bit word. Counts use only 15 bits, because
-# `_record_visited_node` needs the top bit to compare counters quickly.
+# Each search node counts its linearized indeterminate operations, with one 16-bit counter per distinct operation. Four
+# counters share one 64-bit word. The top bit of each counter stays free, so that `_record_visited_node` can compare
+# four counters at once.
 _COUNTERS_PER_WORD = 4
 _COUNTER_BITS = 16
 _MAX_COUNTER = (1 << 15) - 1
@@ -83,20 +84,21 @@ _GROUP_CLASS = 0
 # 1 if the operation depends on the current state, as a cas does. 0 if it is an unconditional write.
 _IS_OBSERVER = 1
 _AVAILABLE = 2  # How many copies of this indeterminate operation have been invoked so far.
-_USED = 3  # How many copies of this indeterminate operation the search has linearized.
+_USED = 3  # How many operations in this group of identical indeterminate operations the search has linearized.
 _GROUP_COLUMNS = 4
 
 # Column indices of `_NodeStore.nodes`, an array with one row per visited node of the depth-first search.
 _NODE_EVENT = 0  # The index of the next return event that the search has to get past.
 _NODE_STATE = 1
 _NODE_DONE = 2
-# The remaining columns of a search node count how many times each distinct indeterminate operation is linearized.
+# The columns from here on hold one counter for each group of identical indeterminate operations. A counter says how
+# many operations of its group are linearized.
 _NODE_USED = 3
 
 # Columns of `_NodeStore.path`.
 _PATH_NODE = 0
-# The operation that was linearized to reach this search node. A completed operation is stored as its index. Identical
-# indeterminate operations share a row g of the array `groups`, and are stored as `-1 - g`.
+# The operation that was linearized to reach this search node. A number from 0 up is the index of a completed operation.
+# A negative number, `-1 - g`, means one of the indeterminate operations in row g of `groups`.
 _PATH_MOVE = 1
 _PATH_TRIED = 2  # How many candidates for the next operation have been tried at this search node.
 _PATH_COLUMNS = 3
@@ -119,8 +121,9 @@ _NODES_AT_LAST_PROGRESS = 10
 _MAX_STALLED_NODES = 11
 _STEPS = 12
 _PAUSE_AT_STEPS = 13
-# Compiled code cannot call the model. When it needs the result of an operation in some state, it stores the request
-# here for the Python caller. The two numbers are packed as `state * steps.width + op_class`.
+# This entry tells the Python caller which state transition is missing from the cache. Compiled code cannot ask the
+# model itself. The entry is `state * steps.width + op_class`, where `op_class` is the ID that identical operations
+# share.
 _MISSING_KEY = 14
 # Each open operation is assigned one bit in the masks above. `cursor[_SLOT_OPS + b]` is the operation that has bit b.
 _SLOT_OPS = 15
@@ -135,8 +138,11 @@ _CLOSES = -1
 class _NodeStore(NamedTuple):
     """Holds the memory of the depth-first search: its current path, and a hash table of the visited search nodes.
 
-    The hash key has three parts: how far the node is in the history, the model's state, and the bit mask of the running
-    operations that are linearized.
+    A search node is hashed by three things:
+
+    - the index of the next event to process,
+    - the state of the model, and
+    - which of the running operations are already linearized.
     """
 
     nodes: Int64Array
@@ -151,7 +157,8 @@ class _EventTable(NamedTuple):
 
     operations: Int32Array
     events: Int32Array  # `encode_operations_as_arrays.encode_invoke_and_return_order` describes the encoding.
-    info_ops: Int64Array  # The indeterminate operations are sorted by group, and by invocation within each group.
+    # The indeterminate operations. Identical ones are adjacent and form a group. Each group is in invocation order.
+    info_ops: Int64Array
     group_starts: Int64Array  # The index in `info_ops` at which each group starts.
 
 
@@ -248,11 +255,13 @@ def _advance_past_linearized_returns(
 ) -> int:
     """Moves the search forward through the history until it has to choose between operations.
 
-    On the way, it linearizes each running read that matches the current state. It stops at the first return of an
-    operation that is not linearized yet.
+    The search stops when an operation returns that has not been linearized yet. On the way, each running read that
+    matches the current state is linearized.
 
-    `order` is an output buffer with `order_length` entries in use. The linearized reads are appended to it, and the new
-    length is returned. Pass an empty array to record nothing. Returns UNKNOWN if a state transition is not cached yet.
+    These reads are appended to the buffer `order`, after its first `order_length` entries. Pass an empty array to
+    record nothing.
+
+    Returns the new length of `order`, or UNKNOWN if a state transition is not cached yet.
     """
     while True:
         while cursor[_EVENT] < len(events) and events[cursor[_EVENT]] & 1 == 0:
@@ -311,9 +320,10 @@ def _find_bucket(nodes: Int64Array, buckets: Int32Array, node: int) -> int:
 
 @compile_with_numba
 def _record_visited_node(store: _NodeStore, groups: Int64Array, cursor: Int64Array) -> bool:
-    """Records the current search node as visited. Returns False instead if the node is not worth exploring.
+    """Records the current search node as visited, and returns True. Returns False instead if the node is redundant.
 
-    A node is not worth exploring if it equals a visited node, or only adds indeterminate operations to one.
+    A node is redundant if it was visited before. It is also redundant if it differs from a visited node only by having
+    used up more indeterminate operations.
     """
     nodes = store.nodes
     new = cursor[_NODE_COUNT]
@@ -332,9 +342,10 @@ def _record_visited_node(store: _NodeStore, groups: Int64Array, cursor: Int64Arr
     while other >= 0 and comparisons < _MAX_COMPARISONS:
         is_dominated = True
         for word in range(_NODE_USED, nodes.shape[1]):
-            # Check that `new` has linearized each indeterminate operation at least as often as `other` has. Each word
-            # holds four 16-bit counts, and one subtraction compares all four. It computes 0x8000 + new - other for each
-            # count, so the bit 0x8000 stays set exactly if new >= other.
+            # Check that every counter of used indeterminate operations is at least as high in `new` as in `other`.
+            #
+            # One subtraction compares the four 16-bit counters in a word. It computes 0x8000 + new - other for each
+            # counter, so the bit 0x8000 stays set exactly if new >= other.
             if ((nodes[new, word] | _COUNTER_TOP_BITS) - nodes[other, word]) & _COUNTER_TOP_BITS != _COUNTER_TOP_BITS:
                 is_dominated = False
         if is_dominated:
@@ -383,8 +394,9 @@ def _try_candidate_move(
     transition is not cached yet.
     """
     state = cursor[_STATE]
-    # The candidates are numbered from 0. The running updates come first, in invocation order. After them comes one
-    # candidate for each group of identical indeterminate operations.
+    # `candidate` numbers the operations that could be linearized next. The lowest numbers are the writes and other
+    # updates that are in progress, in invocation order. Each higher number stands for one group of identical
+    # indeterminate operations.
     group = candidate - cursor[_UPDATE_COUNT]
     if group >= 0:
         if groups[group, _USED] >= min(groups[group, _AVAILABLE], _MAX_COUNTER):
@@ -424,8 +436,8 @@ def _move_passes_next_return(
 ) -> int:
     """Checks whether linearizing the operation `move` also linearizes `returning_op`, the next operation to return.
 
-    That is true if both are the same operation. It is also true if `returning_op` is a read of the value that `move`
-    writes (`next_state`).
+    That is true if both are the same operation. It is also true if `returning_op` reads the value that `move` writes
+    (`next_state`), because the search linearizes a read as soon as it matches the state.
 
     Returns 1 for yes and 0 for no, or UNKNOWN if a state transition is not cached yet.
     """
@@ -461,7 +473,8 @@ def _descend_to_next_successor(
     Returns `_EXHAUSTED` if no operation leads to a new search node.
 
     `rounds` is the number of passes over the candidate operations, 1 or 2. With two passes, the first tries only the
-    most promising candidates. These are the operation that returns next or, if that is a read, the writes of its value.
+    operation that returns next. If that operation is a read of 3, for example, the first pass tries the updates that
+    write 3.
     """
     operations, events, path = event_table.operations, event_table.events, store.path
     depth = cursor[_DEPTH]
@@ -573,7 +586,10 @@ def _replay_path(
     final_depth: int,
     order: Int64Array,
 ) -> int:
-    """Replays a successful path from the first event, writes the linearization to `order`, and returns its length."""
+    """Rebuilds the linearization after a successful search, by replaying the choices that are recorded in `path`.
+
+    Writes the operations' indices to `order`, and returns how many there are.
+    """
     operations, events = event_table.operations, event_table.events
     order_length = _advance_past_linearized_returns(operations, events, steps, groups, cursor, order, 0)
     for depth in range(1, final_depth + 1):
@@ -616,11 +632,10 @@ def run_compiled_depth_first_search(
 ) -> OrderFound | Refuted | GaveUp:
     """Searches depth-first for a linearization, in code compiled with numba.
 
-    Gives up after visiting `limit` nodes of the search tree. It also gives up if `patience` nodes in a row get no
-    further in the history.
+    Gives up after visiting `limit` nodes of the search tree, or after `patience` nodes without reaching a new event of
+    the history. Raises `OutOfBudgetError` if the budget runs out.
 
-    The operations must be in invocation order. `depth_first.run_depth_first_search` explains `oldest_first`. Raises
-    `OutOfBudgetError`.
+    The operations must be in invocation order. `depth_first.run_depth_first_search` explains `oldest_first`.
     """
     event_table, groups = _build_event_table(arrays)
     if not _assign_slots(event_table.events, event_table.operations):
@@ -685,7 +700,7 @@ def _find_blocking_op(event_table: _EventTable, furthest_event: int) -> tuple[in
 
 
 def _event_position(arrays: ProblemArrays, event_table: _EventTable, event: int) -> int:
-    """Returns the position in the whole history, across all keys, of this object's event number `event`."""
+    """Converts an index into this key's events to an index into the events of the whole history."""
     if not len(event_table.events):
         return 0
     index, is_return = divmod(int(event_table.events[event]), 2)

@@ -50,14 +50,15 @@ class _ReturnTable:
         # Each operation's bit in the bit masks. Once the operation has returned, another one can reuse the bit.
         self.bits = [0] * len(problem)
         self.returning_ops: list[int] = []
-        # The running updates in invocation order, as (index, bit, op_class, earlier_bits). `earlier_bits` is the bit
-        # mask of the identical running updates that return before this one.
+        # The running updates in invocation order, as (index, bit, op_class, earlier_bits). Identical operations share
+        # an `op_class`. For an update U, `earlier_bits` marks the running updates that are identical to U and return
+        # before U.
         self.updates: list[list[tuple[int, int, int, int]]] = []
-        # The running reads. Each is a tuple of the operation's index, its bit in the bit masks, and a number that it
-        # shares with all identical operations.
+        # The running reads, as (index, bit, op_class). `bit` represents the read in sets of operations, which are
+        # stored as bit masks. `op_class` is an ID that identical operations share.
         self.readers: list[list[tuple[int, int, int]]] = []
-        # The running operations that depend on the state, such as reads and cas operations. The tuples are like those
-        # in `readers`, but without the operation's index.
+        # The running operations whose outcome depends on the state, such as reads and cas operations. Each entry holds
+        # the operation's bit from `self.bits`, and an ID that identical operations share.
         self.observers: list[list[tuple[int, int]]] = []
         # How many indeterminate operations have been invoked so far, with one count for each entry of `info_ops`.
         self.available: list[tuple[int, ...]] = []
@@ -154,11 +155,11 @@ def run_depth_first_search(
 class _VisitedNodes:
     """Remembers the nodes that the depth-first search has visited, so that it does not repeat work.
 
-    The search also skips a new node if it only adds indeterminate operations to a visited node. The visited node can
-    still linearize those operations later, so it can do everything that the new node can.
+    The search also skips a new node N if N differs from a visited node V only by having used up more indeterminate
+    operations. V can still linearize those operations later, so V can do everything that N can.
 
-    This misses no linearization. Either the visited node has already failed, or it is an ancestor of the new node and
-    will still try its remaining branches.
+    So no linearization is missed. Either V has already failed, and N would fail too. Or V is an ancestor of N, and will
+    still try its remaining branches.
     """
 
     def __init__(self) -> None:
@@ -168,7 +169,8 @@ class _VisitedNodes:
     def add(self, node: _Node) -> bool:
         """Records a search node as visited, and returns True.
 
-        If a node that was visited earlier already covers all of this node's options, returns False and records nothing.
+        Returns False and records nothing if the node is redundant. A node is redundant if it was visited before, or
+        differs from a visited node only by having used up more indeterminate operations.
         """
         passed, state, done, used = node
         visited = self._used_counts.setdefault((passed, state, done), [])
@@ -208,10 +210,11 @@ def _iter_successor_moves(problem: Problem, table: _ReturnTable, node: _Node) ->
             )
             yield successor, [index, *readers]
     for group, (op_class, indices) in enumerate(table.info_ops):
-        # Identical indeterminate operations, such as several timed-out write(1), are interchangeable. So `used` only
-        # counts how many of them are linearized.
+        # Identical indeterminate operations, such as several timed-out write(1), are interchangeable. So the search
+        # only counts how many of them it has linearized, in `used[group]`.
         #
-        # Try one more, but only if it changes the state and some operation could see the change.
+        # Try the next operation of this group, but only if it changes the state and some operation could see the
+        # change.
         if used[group] < table.available[passed][group]:
             next_state = step(state, op_class)
             if next_state not in {ILLEGAL, state} and _can_any_op_observe_state(

@@ -110,10 +110,9 @@ class ProblemArrays(NamedTuple):
         return dense_classes
 
     def select(self, indices: Int64Array, returned: Int64Array) -> ProblemArrays:
-        """Returns a copy with only the operations at `indices`.
+        """Returns a copy that has only the operations at `indices`, with their return positions taken from `returned`.
 
-        `returned` has a new return position for every operation, including those left out. The copy uses these
-        positions. The model's states are not renumbered.
+        `returned` must have one entry for each operation of the original. The model's states keep their numbers.
         """
         assert self.has_assignment_form
         return self._replace(
@@ -191,12 +190,13 @@ def renumber_states(requires: Int64Array, produces: Int64Array, initial_state: i
 def encode_non_register_history(
     model: Model, operations: SelectedOperations, meter: BudgetMeter | None
 ) -> tuple[ProblemArrays, Transitions] | None:
-    """Encodes a history as arrays, in which identical operations get the same number (their class).
+    """Encodes a history as arrays, for a model that does not work like a register.
 
-    This is for models that do not work like a register. For speed, the model is called once for each distinct
-    operation, and not for every repetition. Returns None if the model does not allow this shortcut.
+    For speed, the model is called only once for each set of identical operations. Returns None if the model does not
+    allow this shortcut.
 
-    In the result, `rows[i]` is the index of operation i in `operations`.
+    Operations that cannot affect the verdict are left out. The result's `rows` maps each remaining operation back to
+    its index in `operations`.
     """
     if any(getattr(type(model), name, None) is not getattr(Model, name, None) for name in ("effect", "identity")):
         return None
@@ -361,10 +361,11 @@ def build_transition_arrays(
 ) -> StepArrays:
     """Returns the model's state transitions as arrays that the compiled searches can read.
 
-    The transitions come from `table`. Call this again after every `table.fill`, which may replace the table's arrays.
+    For most models, `table` caches the transitions. Call this function again after every `table.fill`, which may
+    replace the table's arrays.
 
-    A register has no table, so its transitions come from `arrays`. The transition of operation i is then stored at the
-    index `classes[i]`.
+    For a register, `table` is None. The result then lists the value that each operation expects and the value that it
+    writes. The entry for operation i is at the index `classes[i]`.
     """
     if table is not None:
         empty = np.zeros(0, np.int64)
@@ -388,10 +389,11 @@ class TransitionTable:
     def __init__(self, transitions: Transitions, class_count: int) -> None:
         self._transitions = transitions
         self.width = max(1, class_count)
-        # A transition is looked up by the key `state * width + op_class`, where `op_class` numbers the distinct
-        # operations. In a small table, `cells[key]` is the next state and `keys` is empty. A large table is a hash
-        # table with linear probing, with its keys in `keys` and the next states in `cells`.
-        # `numba_helpers.look_up_next_state` reads both layouts.
+        # Each cached transition has the lookup key `state * width + op_class`, where `op_class` is the ID that
+        # identical operations share. The cache has two layouts, and `numba_helpers.look_up_next_state` reads both:
+        # - While it is small, it is a plain array. `cells[key]` is the next state, and `keys` is empty.
+        # - Once it is large, it is a hash table with linear probing. `keys` holds the keys, and `cells` the next
+        #   states.
         self.keys: Int64Array = np.zeros(0, np.int64)
         self.cells: Int32Array = np.full(self.width * _INITIAL_TABLE_ROWS, UNKNOWN, np.int32)
         self._entry_count = 0

@@ -32,7 +32,8 @@ class CannotCheckOnlineError(Exception):
 def raise_if_not_checkable_online(model: Model, op: Op) -> None:
     """Raises `CannotCheckOnlineError` if the operation's result is ambiguous until the whole history is known.
 
-    For example, an add may return either the old or the new value.
+    For example, some stores return the old value from an add, and others the new value. The checker infers the store's
+    convention from the whole history.
     """
     if has_ambiguous_update_result(model, op):
         raise CannotCheckOnlineError(f"the meaning of the results of {op.f} depends on the whole history")
@@ -108,9 +109,9 @@ class OnlineSweep:
     def complete(self, op: Op) -> None:
         """Records that an operation ended as ok, fail or info. Raises `CannotCheckOnlineError`."""
         raise_if_not_checkable_online(self._model, op)
-        # The search treats an operation as indeterminate if it runs for too long. If the operation later succeeds or
-        # fails, the search may have accepted orders that are impossible. So stop checking this object live. It is
-        # checked again with the complete history.
+        # An operation that has not ended for a long time is presumed to be indeterminate. If it ends as ok or fail
+        # after all, the presumption was too lenient. For example, the search may have let a failed write take effect.
+        # So stop checking this object live. It is checked again with the complete history.
         if op.invoked in self._presumed_info_ops:
             self._presumed_info_ops.remove(op.invoked)
             if op.returned is not None:
@@ -136,17 +137,18 @@ class OnlineSweep:
             if self._waiting_events[0][0] >= self.processed_until:
                 if len(self._waiting_events) < _MAX_WAITING_EVENTS:
                     break
-                # An operation that never ends would block the search forever, so treat the oldest running operation as
-                # indeterminate. That covers every outcome that it may still have, so any violation found is real.
+                # Too many events are waiting for the oldest running operation, which may never end. Unblock the search
+                # by treating that operation as indeterminate. That allows every outcome that the operation may still
+                # have, so any violation found is real.
                 oldest = self._running_ops.pop(self.processed_until)
                 self._presumed_info_ops.add(oldest.invoked)
                 self._enqueue_events(oldest)
                 continue
             _, is_return, op = heapq.heappop(self._waiting_events)
             if is_return:
-                # The search already knows the results of the running operations, such as the element that a dequeue
-                # will return. So it may notice a violation a few events before the history shows it. It is still the
-                # same violation.
+                # The search lags behind the history, so it knows each operation's result from the invocation on. For
+                # example, it knows which element a dequeue will return. So it may report a real violation a few events
+                # before the history itself shows the violation.
                 if not self._process_return(op):
                     return op
             elif op.returned is None:

@@ -1,8 +1,12 @@
 """Provides what the compiled searches share: numba decorators, the transition function, hashing and bit tricks.
 
-A *kernel* is a function that numba compiles. It cannot call the model, so it pauses when it needs the result of a step
-that is not cached. It also pauses when its memory is full, and so that the budget can be checked. The next call resumes
-where it stopped. The tests interrupt the kernels at every point where they can pause.
+A *kernel* is a function that numba compiles. A kernel pauses and returns to Python in three cases:
+
+- It needs a state transition that is not cached, and only Python can ask the model.
+- Its memory is full.
+- Python is due to check the search's time and memory budget.
+
+The next call resumes where the kernel stopped. The tests interrupt the kernels at every point where they can pause.
 
 Kernels take a few arrays with several columns each, because passing twenty arrays made every call four times as slow.
 """
@@ -34,7 +38,8 @@ _Function = TypeVar("_Function", bound=Callable[..., object])
 def _can_cache_on_disk() -> bool:
     """Checks whether numba can write its cache next to the modules, in the user's cache or in NUMBA_CACHE_DIR."""
     try:
-        # This is only a probe, and any function would do: numba raises here if it finds no writable cache directory.
+        # Numba raises an error here if it finds no writable cache directory. It does not matter which function is
+        # passed.
         njit(cache=True)(_can_cache_on_disk)
     except RuntimeError as error:
         warnings.warn(
@@ -100,9 +105,10 @@ _INNER_KERNEL_OPTIONS = {
 def jit_compile_without_refcounting(function: _Function) -> _Function:
     """Compiles a small helper function as part of the compiled function that calls it.
 
-    The helper must not allocate arrays, and cannot be called from Python. It skips reference counting of arrays, which
-    would cost more than the helper's own work. That is safe because the Python code that started the compiled call
-    keeps all arrays alive.
+    The compiled helper does no reference counting of arrays, which would cost more than its actual work. That is safe
+    because the Python code that started the compiled call keeps all arrays alive.
+
+    The helper must not allocate arrays, and cannot be called from Python.
     """
     return cast("_Function", cast("Callable[..., Any]", njit)(**_INNER_KERNEL_OPTIONS)(function))
 

@@ -33,7 +33,8 @@ class _Observations(NamedTuple):
     Both arrays have an extra last entry, so that they can be indexed with NONE (-1).
     """
 
-    # The event index at which the value was first seen, or NEVER if no completed operation saw it.
+    # For each register value, the event index of the earliest return of an operation that saw the value, such as a
+    # read. NEVER if no completed operation saw the value.
     first_return: Int64Array
     first_observer: Int64Array
 
@@ -55,20 +56,22 @@ def resolve_indeterminate_operations(arrays: ProblemArrays) -> ProblemArrays | R
     producer_counts[arrays.initial_state] += 1
     dropped: list[Int64Array] = []
     while len(info_ops):
-        # Drop each indeterminate operation whose value no completed operation can depend on, even through a chain of
-        # indeterminate cas operations. This never changes the verdict.
+        # Call a value *needed* if a completed operation saw it, or if an indeterminate cas could turn it into a needed
+        # value. Drop each indeterminate operation that does not write a needed value.
         #
-        # To see why, delete the dropped operations from a valid linearization. Each remaining read or cas expects a
-        # value on which a completed operation can depend. So the update that supplied this value was not dropped, and
-        # the read or cas still sees the same value.
+        # This never changes the verdict. To see why, delete the dropped operations from a valid linearization. Each
+        # remaining read or cas expects a needed value, so the update that wrote that value is still there.
         is_observable = _observable_states(arrays, observations, info_ops)[arrays.produces[info_ops]]
         dropped.append(info_ops[~is_observable])
         np.subtract.at(producer_counts, arrays.produces[info_ops[~is_observable]], 1)
         info_ops = info_ops[is_observable]
 
         # An indeterminate operation must have taken effect if it is the only source of a value that a completed read or
-        # cas saw. (The initial value counts as a source too.) So treat the operation as completed when the first such
-        # read or cas returned. If the operation was invoked only after that moment, the history is invalid.
+        # cas saw. (The initial value counts as a source too.)
+        #
+        # For example, a timed-out write(5) is the only source of 5, and the first read of 5 returns at event 10. Then
+        # treat the write as if it had returned at event 10. If the write was invoked after event 10, the history is
+        # invalid.
         produced = arrays.produces[info_ops]
         is_forced = (producer_counts[produced] == 1) & (observations.first_return[produced] != NEVER)
         if not is_forced.any():
@@ -101,10 +104,11 @@ def _record_observations(
 def _observable_states(arrays: ProblemArrays, observations: _Observations, info_ops: Int64Array) -> BoolArray:
     """Returns a mask of the register values that some completed operation may depend on.
 
-    The mask has every value that a completed operation saw. If it has b, and cas(a, b) is indeterminate, it also has a.
+    These are the values that completed operations saw, and the values from which indeterminate cas operations could
+    lead to them.
 
-    The values that were read would not be enough. For example, a register holds 0, write(1) and cas(1, 2) both time
-    out, and a read returns 2. Then write(1) must have taken effect, although no read returned 1.
+    For example, write(1) and cas(1, 2) both time out, and a read returns 2. The mask then has both 2 and 1. No read
+    returned 1, but the cas needed the 1 to produce the 2.
     """
     is_observable: BoolArray = observations.first_return != NEVER
     conditional_ops = info_ops[arrays.requires[info_ops] >= 0]

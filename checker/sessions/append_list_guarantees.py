@@ -158,9 +158,9 @@ def _writes_follow_reads_violations(
     """
     for session in sessions:
         for read in representatives:
-            # `read` must show each append after all elements that the appending session had read before. It is enough
-            # to check one of those elements: the one that `read` shows last. If `read` lacks one of them, check that
-            # one instead.
+            # Suppose that this session read 1 and 2, and then appended 3. If `read` contains 3, it must show both 1 and
+            # 2 before the 3. It is enough to check whichever of 1 and 2 comes last in `read`. An element that is
+            # missing from `read` counts as coming last.
             last_element: Hashable = None
             last_index = -1
             for op in session:

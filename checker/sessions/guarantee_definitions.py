@@ -40,9 +40,9 @@ def make_all_guarantees_undecided(reason: str) -> dict[str, GuaranteeResult]:
 def split_into_sessions(operations: Iterable[Op]) -> list[list[Op]]:
     """Groups operations, given in invocation order, into sessions.
 
-    A session is a sequence of operations of one process. If an operation is indeterminate, the process starts a new
-    session after it. The reason is that an indeterminate operation may take effect after the process's next one, and
-    nobody knows what it saw.
+    A session is a sequence of operations of one process. A process starts a new session after each indeterminate
+    operation, for two reasons. The indeterminate operation may take effect after the process's next operation. And the
+    value that the indeterminate operation saw is unknown.
     """
     sessions: list[list[Op]] = []
     current_sessions: dict[int | str, list[Op]] = {}

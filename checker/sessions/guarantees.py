@@ -82,7 +82,7 @@ def summarize_guarantees(
     - `guarantees` has an entry for each guarantee. `holds` is true, false, or null if undecided. `because` gives the
       reason, and `operations` lists the evidence for a violation.
     - `stale_reads` is null if staleness could not be determined. Otherwise `count` is the number of stale reads,
-      `worst` describes the stalest ones, and `events` lists the event indices of their invocations.
+      and `worst` describes the stalest ones. `events` lists the event indices at which stale reads were invoked.
     - `sentence` is a summary in English. It is empty if nothing is known.
     """
     objects = [

@@ -63,9 +63,11 @@ class _BlockSpans(NamedTuple):
     and the latest start in each block matter, and the test is `ends[a] < starts[b]`.
     """
 
-    # For each chain of updates, such as write(1), cas(1, 2), the event index by which its write had taken effect.
+    # A block is a write and the cas operations that build on it, such as write(1), cas(1, 2). For each block, this
+    # holds the event index by which the write had taken effect.
     ends: Int64Array
-    # For each chain of updates, such as write(1), cas(1, 2), the event index at which the last of them was invoked.
+    # For each block (a write and the cas operations that build on it), this holds the event index of the block's latest
+    # invocation.
     starts: Int64Array
 
 
@@ -88,8 +90,8 @@ class _Versions(NamedTuple):
     by_state: Int64Array
     # The next two fields have one entry per block, which is a chain of updates such as write(1), cas(1, 2).
     spans: _BlockSpans
-    # A first guess at the order of the writes, based on their times. `rank[b]` is the place of write b in that order,
-    # together with the cas operations that followed from it.
+    # A first guess at the order of the blocks, based on their times. A block is a write and the cas operations that
+    # build on it. `rank[b]` is the position of block b in the guessed order.
     rank: Int64Array
     # True if the updates alone have a legal order that respects real time. Stale reads do not make this False.
     respects_real_time: bool
@@ -186,8 +188,11 @@ def _to_column(numbers: Sequence[int | None]) -> Int64Array:
 def _describe_ambiguous_value(register: _RegisterHistory, resolved: ProblemArrays) -> str | None:
     """Explains why the order of a register's values cannot be reconstructed, or returns None if it can.
 
-    There are three possible reasons. A read returned a value that nobody wrote. A read returned a value that was
-    written more than once. Or two cas operations replaced the same value.
+    The order cannot be reconstructed if:
+
+    - a read returned a value that nobody wrote,
+    - a read returned a value that was written more than once, or
+    - two cas operations replaced the same value.
     """
     writer_counts = np.bincount(resolved.produces[resolved.produces != NONE], minlength=resolved.state_count)
     writer_counts[resolved.initial_state] += 1
@@ -243,8 +248,10 @@ def _build_versions(ops: ProblemArrays, resolved: ProblemArrays, blocks: unique_
     spans = _BlockSpans(*np.full((2, len(roots) + 1), BEFORE_ALL, np.int64))
     spans.ends[block[roots]] = end[roots]
     np.maximum.at(spans.starts, block[updates], ops.invoked[updates])
-    # Guess the order of the chains of updates. Sort each chain by the earlier of two times: when its write had taken
-    # effect, and when the last operation on its values was invoked.
+    # Guess the order of the blocks. A block is a write and the cas operations that build on it. Its sort key is the
+    # earlier of two times:
+    # - the time by which its write had taken effect, and
+    # - the last invocation of an operation that read or wrote one of its values.
     starts_with_reads = spans.starts.copy()
     np.maximum.at(starts_with_reads, block[by_state[ops.requires[observers]]], ops.invoked[observers])
     sort_keys = 2 * np.minimum(spans.ends, starts_with_reads) + (spans.ends < starts_with_reads)
@@ -268,16 +275,16 @@ def _tighten_effect_deadlines(
     - for each update, the event index by which it must have taken effect, and
     - whether the order of every chain agrees with real time.
     """
-    # We need a running maximum and minimum that restart for each chain of updates, but NumPy cannot restart them. So
-    # add an offset that makes each chain's numbers larger than all those of the previous chain. Then the numbers of one
-    # chain never affect the result for another.
+    # The running maximum and minimum below must restart at each block (a write and the cas operations that build on
+    # it). NumPy cannot restart them. So shift each block's numbers above all those of the previous block. The maximum
+    # runs forward and the minimum runs backward, so neither carries over from one block to the next.
     limit = 2 + int(max(ops.invoked.max(initial=0), ops.returned[ops.returned != NEVER].max(initial=0)))
     offset = block[updates] * limit
     latest_invocation = np.maximum.accumulate(ops.invoked[updates] + offset) - offset
-    # In a chain such as write(1), cas(1, 2), an update can take effect only after it and all earlier ones are invoked.
+    # In the chain write(1), cas(1, 2), the cas cannot take effect until both the write and the cas have been invoked.
     is_consistent = not (end[updates] < latest_invocation).any()
-    # NEVER is larger than any offset, so it would leak into the running minimum of a neighboring chain of updates.
-    # Replace it with a number just above all real event indices.
+    # The offsets are meant to keep the numbers of different blocks apart, but NEVER is too large for that. So replace
+    # NEVER with a number just above all real event indices, and restore it afterwards.
     stand_in_for_never = limit - 1
     shifted_ends = np.minimum(end[updates], stand_in_for_never) + offset
     tightened = np.minimum.accumulate(shifted_ends[::-1])[::-1] - offset
@@ -303,11 +310,11 @@ def _can_order_blocks(spans: _BlockSpans, rank: Int64Array, edges: Int64Array) -
     if not len(backward_edges) and not has_backward_time_edge.any():
         return True
 
-    # Only the writes near a wrong guess can be on a cycle. Suppose that the write at place 7 in the guessed order must
-    # come before the write at place 3. Then places 3 to 7 have to be checked.
+    # `rank` is a guessed order of the writes, and some constraints point backward in that order. For example, the write
+    # at position 7 may have to precede the write at position 3. Then positions 3 to 7 must be checked for a cycle.
     #
-    # All other places can be skipped. A cycle must get from its highest place back to its lowest, so such ranges cover
-    # the whole cycle.
+    # Positions outside all of these ranges can be skipped. A cycle must get from its highest position back to its
+    # lowest, and only backward constraints lead that way. So their ranges cover the whole cycle.
     range_starts = np.concatenate([rank[backward_edges[:, 1]], rank[has_backward_time_edge]])
     range_ends = np.concatenate([rank[backward_edges[:, 0]], max_predecessor_rank[has_backward_time_edge]])
     coverage_changes = np.zeros(len(rank) + 1, np.int64)
@@ -348,21 +355,21 @@ class _SessionAccesses:
     def check_guarantees(self) -> dict[str, GuaranteeResult]:
         """Checks the four session guarantees, and returns the result for each by name.
 
-        For read-your-writes, each read is compared only with the latest earlier write of its session. A read that sees
-        this write or a newer one is also newer than the session's other writes. The other guarantees likewise need only
-        neighboring pairs.
+        It is enough to compare each operation with the nearest relevant one in its session. For example, a session
+        writes 1, writes 2 and then reads. Read-your-writes compares the read only with the write of 2. A value that is
+        at least as new as 2 is also newer than 1.
         """
         reads = np.flatnonzero(~self._is_write)
         writes = np.flatnonzero(self._is_write)
         previous_write = np.maximum.accumulate(np.where(self._is_write, np.arange(len(self._op_index)), -1))[reads]
         next_write = np.append(writes, -1)[np.searchsorted(writes, reads)]
         spans = self._versions.spans
-        # "Monotonic writes" is checked without real time, because real time already orders the writes of a session. So
-        # pretend that all writes are concurrent. Only cas operations then reveal their order: cas(1, 2) shows that 1
-        # came before 2.
+        # Real time already puts a session's writes in order, so a check of "monotonic writes" must not assume real-time
+        # order. Pretend that all writes are concurrent. Only cas operations then reveal their order: cas(1, 2) shows
+        # that 1 came before 2.
         #
-        # Reads reveal no such violation. A client may read a newer value and then an older one simply because it
-        # switched to a stale replica. That violates only "monotonic reads".
+        # Reads cannot show that writes were reordered. A client may read a newer value and then an older one simply
+        # because it switched to a stale replica. That violates only "monotonic reads".
         is_initial = np.arange(len(spans.ends)) == 0
         timeless_spans = _BlockSpans(
             ends=np.where(is_initial, BEFORE_ALL - 1, NEVER), starts=np.where(is_initial, BEFORE_ALL - 1, BEFORE_ALL)
@@ -374,8 +381,8 @@ class _SessionAccesses:
         return results | {
             READ_YOUR_WRITES: self._check_access_pair_order(previous_write, reads, spans),
             MONOTONIC_READS: self._check_access_pair_order(reads[:-1], reads[1:], spans),
-            # A register cannot violate this guarantee. If a client reads a value and then writes, real time already
-            # puts the value that it read first.
+            # A register cannot violate "writes follow reads". If a client reads 1 and then writes 2, real time already
+            # orders the write of 1 before the write of 2.
             WRITES_FOLLOW_READS: self._check_access_pair_order(reads, next_write, spans),
         }
 
@@ -431,7 +438,8 @@ def _assign_sessions(process: Int64Array, is_indeterminate: BoolArray) -> Int64A
     The sessions must match those of `split_into_sessions`, which does the same job without NumPy.
     """
     by_process = np.argsort(process, kind="stable")
-    # A session is identified by its process and by the number of indeterminate operations before it.
+    # Each indeterminate operation ends a session. So a running count of indeterminate operations tells the sessions of
+    # one process apart.
     earlier_indeterminate = np.zeros(len(process), np.int64)
     earlier_indeterminate[by_process] = np.cumsum(is_indeterminate[by_process]) - is_indeterminate[by_process]
     return np.unique(process, return_inverse=True)[1] * (len(process) + 1) + earlier_indeterminate
@@ -444,8 +452,8 @@ def _find_stale_reads(register: _RegisterHistory, versions: _Versions, before_po
     """
     ops, metadata = register.ops, register.metadata
     updates = np.flatnonzero(versions.is_version[: len(ops.rows)])
-    # For each suffix `updates[i:]`, find the update that was the first to be certain to have taken effect.
-    # `earliest_from[i]` is its index in `updates`.
+    # `versions.end` holds the event index by which each update had certainly taken effect. For each i, find the update
+    # in `updates[i:]` with the smallest `end`. `earliest_from[i]` is that update's index in `updates`.
     earliest_from = len(updates) - 1 - _running_argmin(versions.end[updates][::-1])[::-1]
 
     # A value is certainly overwritten by any update that began after the value had been written.
@@ -460,7 +468,8 @@ def _find_stale_reads(register: _RegisterHistory, versions: _Versions, before_po
     is_stale = replaced_at < ops.invoked[reads]
     reads, replaced_at = reads[is_stale], replaced_at[is_stale]
 
-    # `replaced_at` is the index of the return event by which a stale value had been overwritten. Find its timestamp.
+    # Each stale value had certainly been overwritten when the event `replaced_at` occurred. Look up that event's
+    # timestamp.
     completed = np.flatnonzero(ops.returned != NEVER)
     completed = completed[np.argsort(ops.returned[completed])]
     replaced_ns = metadata.return_time[completed[np.searchsorted(ops.returned[completed], replaced_at)]]
@@ -485,7 +494,8 @@ def _measure_stale_reads(
     initial = len(ops.rows)
     updates = np.flatnonzero(versions.is_version[:initial])
     update_starts, update_ends = ops.invoked[updates], versions.end[updates]
-    # For the upper bound on staleness, assume that every indeterminate update took effect, even if nothing read it.
+    # A read may also have missed indeterminate updates whose values nobody read. So the upper bound on staleness counts
+    # every indeterminate update as if it had taken effect.
     candidates = np.flatnonzero(ops.produces != NONE)
     candidate_starts = ops.invoked[candidates]
     candidate_ends = np.where(versions.is_version[candidates], versions.end[candidates], NEVER)
@@ -500,9 +510,9 @@ def _measure_stale_reads(
         is_possibly_missed = (
             (candidate_starts < (op.returned or 0)) & (candidate_ends >= written_at) & (candidate_starts != written_at)
         )
-        # The upper bound on staleness starts at the earliest time at which the read's value could have been
-        # overwritten. That cannot be before the first missed update was invoked. Nor can it be before the write of the
-        # value itself was invoked. So take the later of these two times.
+        # To get an upper bound on staleness, find the earliest time at which the read's value could have been
+        # overwritten. By then, two operations must have been invoked: the write of that value, and some update that the
+        # read may have missed. So take the later of the two invocations.
         earliest = int(candidates[is_possibly_missed][0])
         if version != initial:
             earliest = max(earliest, version)

@@ -53,7 +53,8 @@ class StaleRead(msgspec.Struct, frozen=True):
 class StaleReads(NamedTuple):
     """Summarizes the stale reads of one key: how many there were, and which were the worst.
 
-    `events` lists the event indices of their invocations. Reads that were recorded without an index are left out.
+    `events` lists the event indices at which stale reads were invoked, not only the worst ones. Reads that were
+    recorded without an index are left out.
     """
 
     read_count: int
@@ -171,8 +172,8 @@ def _find_effective_appends(
 ) -> dict[Hashable, _EffectiveAppend]:
     """Returns the appends that certainly took effect, keyed by their element.
 
-    An append took effect if it was acknowledged, or if a read returned its element. Its `end` is the event index of the
-    earliest such proof.
+    Two things prove that an append took effect: its acknowledgment, or a read that returned its element. In the result,
+    `end` is the event index of whichever proof came first.
     """
     first_read: dict[Hashable, Op] = {}
     for op in sorted(reads, key=lambda read: -(read.returned or 0)):
@@ -201,11 +202,12 @@ def _measure_staleness(read: _StaleListRead, appends: Sequence[_EffectiveAppend]
     missing = [append for append in appends if append.element not in present]
     certain_count = sum(1 for append in missing if append.end < op.invoked)
     possibly_missed = [append for append in missing if append.invoked < _return_position(op)]
-    # The upper bound on staleness starts at the earliest time at which the read's result could have become outdated.
-    # For a read of [1, 2] that missed 3, the appends of both 2 and 3 must have been invoked by then.
+    # To get an upper bound on staleness, find the earliest time at which the read's result could have become outdated.
+    # For example, a read returned [1, 2] and missed 3. That result cannot be outdated until the appends of both 2 and 3
+    # have been invoked.
     #
-    # But if the append of 2 began after 3 had taken effect, ignore it. A result that has 2 without 3 then shows lost
-    # data rather than a delay.
+    # There is one exception. If the append of 2 began after 3 had taken effect, only the append of 3 counts. A result
+    # that has 2 without 3 then shows lost data rather than a delay.
     included = (append for append in appends if append.element in present and append.invoked < first_missed.end)
     earliest = min(possibly_missed, key=lambda append: append.invoked)
     newest_included = max(included, key=lambda append: append.invoked, default=None)

@@ -20,9 +20,10 @@ def can_order_version_blocks(ends: Sequence[int], starts: Sequence[int], edges: 
         if source != target:
             in_degree[target] += 1
             successors.setdefault(source, []).append(target)
-    # Entries are not deleted from `by_end` and `ready` when they are placed in the order. They are skipped later.
+    # When the sort outputs a block of writes, it only marks the block in `is_removed`. The block may stay in `by_end`
+    # and `ready`, and is skipped when it comes up.
     by_end = sorted(range(len(ends)), key=ends.__getitem__, reverse=True)  # a stack, with the earliest end on top
-    # The groups of writes that `edges` does not force to wait for another group. This is a heap, sorted by start time.
+    # A heap of the blocks of writes that have no remaining predecessor in `edges`, with the earliest start on top.
     ready = [(starts[block], block) for block in by_end if not in_degree[block]]
     heapify(ready)
     is_removed = [False] * len(ends)
@@ -34,8 +35,9 @@ def can_order_version_blocks(ends: Sequence[int], starts: Sequence[int], edges: 
             by_end.pop()
         while ready and is_removed[ready[0][1]]:
             heappop(ready)
-        # Choose the next group of writes in the order. The group that ends first is one candidate. Any other group can
-        # go next only if it starts by that end. So the only other candidate is the group in `ready` that starts first.
+        # Choose the next block of writes. Real time lets a block go next only if no other remaining block ended before
+        # it started. So two candidates are enough: the block in `ready` that starts first, and the block that ends
+        # first.
         if ready and ready[0][1] != first_to_end and ready[0][0] <= ends[first_to_end]:
             chosen = ready[0][1]
             by_end.append(first_to_end)

@@ -11,8 +11,8 @@ If there is a cycle or another anomaly that the model forbids, the history is in
 valid, provided that the order of each key's writes is known. For lists, it mostly is. Otherwise
 `version_order_search.py` must find an order of the writes that creates no forbidden cycle.
 
-Testing whether a kind of cycle exists takes linear time. Only the search for the shortest example has a limit. If that
-limit leaves the answer open, the verdict is unknown.
+Testing whether the graph has any cycle takes linear time. Finding the shortest cycle of each kind can take longer, so
+that search has a limit. If the search hits the limit and no forbidden anomaly was found, the verdict is unknown.
 """
 
 from __future__ import annotations
@@ -149,8 +149,9 @@ def decide_consistency(
     # A list-append history whose graph has no cycle at all is serializable. It then satisfies the requested model too,
     # so the search can be skipped.
     #
-    # There are two ways to know that the graph has no cycle. Either the requested model forbids all cycles (G2-item),
-    # or no anomaly violates `serializable_model`. Process and real-time edges count only if the model uses them.
+    # No forbidden cycle was found above. So if the requested model forbids all cycles (G2-item), the graph has none.
+    # The graph also has none if no anomaly violates serializability. Process and real-time edges count only if the
+    # requested model uses them.
     if findings.is_list_append and (
         query.cycle_kind == G2_ITEM or not _forbids_any_anomaly(serializable_model, counts)
     ):

@@ -119,13 +119,13 @@ _IMPLIED_ANOMALIES: dict[str, tuple[str, ...]] = {
     "G0": ("G1c",),
     "G-single": ("G-nonadjacent",),
     "G-nonadjacent": ("G2-item",),
-    # If two reads return [1, 2] and [2, 1], they cannot both show a committed state of the list. Reading a state that
-    # was never committed counts as an aborted read (G1a).
+    # If two reads return [1, 2] and [2, 1], at least one of them saw a state of the list that was never committed. That
+    # counts as an aborted read (G1a).
     "incompatible-order": ("G1a",),
     "dirty-update": ("G1a",),
     "future-read": ("G1c",),  # A transaction that reads its own later write depends on itself.
     "lost-update": ("G2-item",),
-    # A lost write is indistinguishable from a write that all later reads were too stale to see.
+    # A lost write looks the same as a write that still exists, but that every later read missed because it was stale.
     # Only consistency models with real-time order forbid stale reads, so only they forbid a lost write.
     LOST_WRITE: ("G-single-realtime",),
 }
@@ -157,7 +157,8 @@ class OrderQuery(NamedTuple):
     """
 
     # The mildest kind of cycle that the model forbids, such as G-single. Worse kinds, such as G0, are forbidden too.
-    # This is None for weak models such as read committed, which need no search for an order of the writes.
+    # This is None if the model allows even G-single, as read committed does. The checker then does not search for an
+    # order of the writes.
     cycle_kind: str | None
     # Says which edges count in addition to the dependencies. "-process" adds the order of each process's transactions,
     # "-realtime" adds real-time order, and "" adds nothing.

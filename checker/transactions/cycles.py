@@ -55,8 +55,9 @@ _EDGES_PER_BUDGET_STEP = 64
 class CycleStep(msgspec.Struct, frozen=True):
     """One dependency in a cycle, from one transaction to another.
 
-    The graph stores a dependency as one edge, or as a path through extra nodes (see `EdgeList.add_all_pairs`).
-    `first_mop` is the index of the read or write recorded on the first edge, and `last_mop` that on the last edge.
+    `first_mop` and `last_mop` are indices of the reads or writes (micro-operations) that cause the dependency. They can
+    differ, because the graph may store one dependency as a path of several edges (see `EdgeList.add_all_pairs`). They
+    then come from the first and the last edge of that path.
     """
 
     source: int
@@ -76,8 +77,9 @@ class Cycle(msgspec.Struct, frozen=True):
 class CycleReport(msgspec.Struct):
     """The result of a cycle search.
 
-    For each kind of cycle, `counts` has the number of components that contain one, and `shortest` has the shortest one
-    found. `limit_messages` has one message for each search that was stopped by a limit.
+    - `counts` maps each kind of cycle to the number of strongly connected components in which that kind occurs.
+    - `shortest` maps each kind to the shortest cycle found.
+    - `limit_messages` has a message for each search that was stopped by a limit.
     """
 
     counts: dict[str, int] = {}
@@ -162,9 +164,10 @@ def _charge_budget_for_graph_pass(meter: BudgetMeter, graph: CsrGraph) -> None:
 def _kinds_without_cycle(graph: DependencyGraph, extra_edges: int) -> list[str]:
     """Returns the kinds of cycles (G0, G1c, ...) that do not occur in the dependency graph.
 
-    `extra_edges` is a bit mask of further edge types, such as process edges, that the cycles may use.
+    This takes linear time, because it only tests for cycles and does not list them. For example, G0 is ruled out if the
+    write-write edges alone are acyclic.
 
-    This takes linear time, because each test only asks whether some graph is acyclic.
+    `extra_edges` is a bit mask of further edge types, such as process edges, that the cycles may use.
     """
     if graph.is_acyclic(_DEPENDENCIES | extra_edges):
         return list(_PATTERNS)
@@ -173,17 +176,18 @@ def _kinds_without_cycle(graph: DependencyGraph, extra_edges: int) -> list[str]:
         kinds.append("G0")
     if graph.is_acyclic(_WW_WR | extra_edges):
         kinds.append("G1c")
-        # G-single and G-nonadjacent cycles never have two rw edges in a row. So one test rules out both kinds: it looks
-        # for a cycle in a graph that does not allow two rw edges in a row.
+        # Neither a G-single nor a G-nonadjacent cycle has two anti-dependency (rw) edges in a row. So build a graph in
+        # which no path can take two in a row. If that graph is acyclic, both anomalies are ruled out.
         if _build_nonadjacent_rw_graph(graph, extra_edges).is_acyclic(_DEPENDENCIES | extra_edges):
             kinds += ["G-single", "G-nonadjacent"]
     return kinds
 
 
 def _build_nonadjacent_rw_graph(graph: CsrGraph, extra_edges: int) -> CsrGraph:
-    """Builds a copy of the dependency graph in which no path can take two rw edges in a row.
+    """Builds a copy of the dependency graph in which no path can take two anti-dependency (rw) edges in a row.
 
-    Each node v appears twice. An rw edge leads to the second copy, `node_count + v`, which has no outgoing rw edges.
+    Each node v gets a twin, `node_count + v`, which means "at v, having just taken an rw edge". Every rw edge leads to
+    a twin, and no rw edge leaves a twin.
     """
     count = graph.node_count
     is_rw = graph.kind == RW
@@ -192,8 +196,8 @@ def _build_nonadjacent_rw_graph(graph: CsrGraph, extra_edges: int) -> CsrGraph:
     leaves_first_copy = leaves_second_copy | is_rw
     first_copy_target = np.where(is_rw, graph.target + count, graph.target)
     second_copy_target = np.where(is_auxiliary, graph.target + count, graph.target)
-    # `CsrGraph` needs its edges sorted by source node. No sort is needed here, because both halves are already sorted,
-    # and all source nodes in the second half have higher numbers.
+    # `CsrGraph` needs its edges sorted by source node. The two arrays that are joined here are each sorted already, and
+    # the second has only higher node numbers. So no sort is needed.
     source = np.concatenate([graph.source[leaves_first_copy], graph.source[leaves_second_copy] + count])
     target = np.concatenate([first_copy_target[leaves_first_copy], second_copy_target[leaves_second_copy]])
     kind = np.concatenate([graph.kind[leaves_first_copy], graph.kind[leaves_second_copy]])
@@ -212,8 +216,8 @@ def _kinds_closed_by_real_time(graph: DependencyGraph, candidates: list[str]) ->
     if not candidates or not has_path_to_the_past(candidates[-1]):
         return []
     kinds = {kind for kind in candidates if kind != "G-nonadjacent" and has_path_to_the_past(kind)}
-    # The test for G-nonadjacent is expensive, and accepts any cycle without two rw edges in a row. So skip the test if
-    # a G0, G1c or G-single cycle was found, because it would certainly succeed.
+    # The G-nonadjacent test is expensive. It looks for any cycle without two anti-dependency (rw) edges in a row. A G0,
+    # G1c or G-single cycle is such a cycle, so if one of those was found, the test can be skipped.
     if "G-nonadjacent" in candidates and (kinds & {"G0", "G1c", "G-single"} or has_path_to_the_past("G-nonadjacent")):
         kinds.add("G-nonadjacent")
     return [kind for kind in candidates if kind in kinds]
@@ -222,10 +226,12 @@ def _kinds_closed_by_real_time(graph: DependencyGraph, candidates: list[str]) ->
 def _find_realtime_starts(graph: DependencyGraph, kind: str) -> tuple[Ints, Ints]:
     """Finds the transactions at which a cycle with one real-time edge can start.
 
-    A transaction T qualifies if its dependencies lead to a transaction U that returned before T began. The real-time
-    edge from U to T closes the cycle. The path to U may use only the edge types that the anomaly `kind` allows.
+    A transaction T qualifies if the graph has a path from T to a transaction U that returned before T began. The
+    real-time edge from U to T then closes the cycle. The path may use only the edge types that the anomaly `kind`
+    allows.
 
-    Returns two arrays: every such T, and the event index at which its earliest U returned.
+    Returns two arrays. The first lists every such T. The second holds, for each T, the earliest event index at which
+    such a U returned.
     """
     # It is enough to look for cycles with one real-time edge. Suppose that a cycle has two, A -> B and C -> D, named so
     # that A returned no later than C. C returned before D began, so A did too, and A -> D is also a real-time edge.
@@ -239,8 +245,9 @@ def _find_realtime_starts(graph: DependencyGraph, kind: str) -> tuple[Ints, Ints
     if kind == "G-nonadjacent":
         search_graph = _build_nonadjacent_rw_graph(graph, 0)
         returned = np.concatenate([returned, returned])
-    # The real-time edges are never added to the graph. Instead, compute the earliest return that each transaction can
-    # reach through its dependencies. That takes linear time.
+    # The real-time edges are never added to the graph. Instead, compute for each transaction T the earliest return
+    # among the transactions that T can reach. If that return is before T's invocation, a real-time edge closes a cycle.
+    # This takes linear time.
     component, _ = search_graph.find_components(base_edges)
     order = np.argsort(component, kind="stable")
     earliest = np.full(search_graph.node_count, NEVER, np.int64)
@@ -252,8 +259,8 @@ def _find_realtime_starts(graph: DependencyGraph, kind: str) -> tuple[Ints, Ints
         numba_kernels.find_earliest_reachable_completions, columns, order, base_edges, earliest, earliest_via_rw
     )
     if kind == "G-single":
-        # A G-single cycle has exactly one rw edge. The call above computed `earliest`, which covers paths without rw
-        # edges. Extending those paths by one rw edge needs the complete `earliest`, so it takes a second call.
+        # A G-single cycle has exactly one anti-dependency (rw) edge. The first call computed the results for paths with
+        # no rw edge. A second call builds on those results to cover the paths with one rw edge.
         run_interpreted_or_compiled(
             numba_kernels.find_earliest_reachable_completions, columns, order, base_edges, earliest, earliest_via_rw
         )
@@ -319,11 +326,11 @@ class _ComponentSearch:
     def find_shortest_cycle(self, kind: str) -> Cycle | None:
         """Returns a shortest cycle of this kind, or None if the search finds none.
 
-        Searching from every edge would take quadratic time. That is too slow, because even one stale read can put all
-        transactions between the missed write and the read on cycles.
+        Searching from every edge would take quadratic time. That is too slow, because even one stale read can create
+        cycles through a large number of transactions.
 
-        So the search starts from a few edges only. All cycles through those edges are then covered, so it deletes them.
-        It repeats this with more edges each time, until no start edge is on a cycle any more.
+        So a large search works in rounds. Each round finds the shortest cycle through a few edges, and then deletes
+        those edges from the graph. The rounds grow in size, until no edge that could start a cycle is left.
         """
         subgraph = self.subgraph
         pattern = _PATTERNS[kind]
@@ -333,10 +340,10 @@ class _ComponentSearch:
         component, starts = _keep_edges_on_cycles(subgraph, mask, starts)
         round_size = len(starts)
         # If the cycle could start at many edges, try them a few at a time, and delete the tried edges from the graph.
-        # Begin with the edges that point furthest back in time.
+        # First try the edges whose target began longest before their source.
         #
-        # G2-item (LEADING_RW) is an exception. Its search covers only the cycles in which another rw edge follows the
-        # start edge. Other cycles may still need that edge, so it cannot be deleted.
+        # The search for G2-item (LEADING_RW) must not delete edges. It finds only the cycles in which an
+        # anti-dependency (rw) edge follows the start edge. Other G2-item cycles may still pass through the start edge.
         if round_size > _MAX_STARTS_IN_ONE_ROUND and rule.mode != LEADING_RW:
             time_advance = self.invoked[subgraph.target[starts]] - self.invoked[subgraph.source[starts]]
             starts = starts[np.argsort(time_advance, kind="stable")]
@@ -395,11 +402,12 @@ class _ComponentSearch:
     def _build_cycle(self, edges: list[int]) -> Cycle | None:
         """Converts edges of the subgraph to a cycle. Returns None if they visit a transaction twice.
 
-        Such a path is really two cycles, joined like a figure eight. It can be dropped, because the search also finds
-        the better of those cycles separately. That cycle is shorter, and is of the same kind or a more severe one.
+        Such a path is really two shorter cycles, joined like a figure eight. At least one of the two is an anomaly of
+        the same kind or a more severe one. The search finds that cycle separately, so the figure eight can be dropped.
         """
         steps = _edges_to_steps(self.graph, [int(self.original_edges[edge]) for edge in edges])
-        # The path search can reach a transaction twice, for example once by an rw edge and once by another edge.
+        # Reject a path that visits a transaction twice. The path search allows a second visit, for example if only one
+        # of the visits arrives by an anti-dependency (rw) edge.
         if len({step.source for step in steps}) < len(steps):
             return None
         return Cycle(classify_cycle(steps), steps)
@@ -486,16 +494,15 @@ def classify_cycle(steps: tuple[CycleStep, ...]) -> str:
 
 
 def _find_realtime_cycle(graph: DependencyGraph, kind: str, report: CycleReport, meter: BudgetMeter) -> None:
-    """Searches for a short cycle with one real-time edge, and adds it to `report`.
+    """Searches for a short cycle of the given kind that has one real-time edge, and adds the cycle to `report`.
 
-    `kind` names the kind of cycle, such as G2-item. The search is skipped if a cycle in `report` already implies this
-    kind. For example, G-single-realtime implies G2-item-realtime.
+    The search is skipped if `report` already has a more severe real-time cycle that implies this kind. For example,
+    there is no search for G2-item-realtime once G-single-realtime has been reported.
     """
     if any(f"{more_severe}-realtime" in report.counts for more_severe in _IMPLIED_BY.get(kind, ())):
         return
     if kind in {"G-nonadjacent", "G2-item"} and {"G0-realtime", "G1c-realtime"} & report.counts.keys():
-        # A G0 or G1c cycle is already reported. A search for G-nonadjacent or G2-item might only find that same cycle
-        # again, so skip it.
+        # Skip the search, because it might only find the G0 or G1c cycle that is already reported.
         return
     _charge_budget_for_graph_pass(meter, graph)
     all_starts, returned = _find_realtime_starts(graph, kind)
@@ -512,8 +519,10 @@ def _find_realtime_cycle(graph: DependencyGraph, kind: str, report: CycleReport,
     path_steps = _edges_to_steps(graph, path)
     steps = (*path_steps, CycleStep(path_steps[-1].target, path_steps[0].source, REALTIME))
     # The report counts strongly connected components, not single cycles. Each cycle here has a real-time edge, which
-    # spans the time from one transaction's return to another's invocation. Cycles whose spans overlap are in the same
-    # component. So count the spans that remain after merging the overlapping ones.
+    # covers the interval from one transaction's return to another's invocation.
+    #
+    # If two such intervals overlap, real-time edges also lead from each cycle to the other, so both are in one
+    # component. So merge the overlapping intervals, and count those that remain.
     report.add(Cycle(classify_cycle(steps), steps), _count_merged_intervals(returned, invoked))
 
 

@@ -123,8 +123,9 @@ def _find_overwriting_write(findings: Findings, step: CycleStep) -> int:
     table = findings.table
     if table.kind[step.last_mop] == WRITE and table.txn[step.last_mop] == step.target:
         return step.last_mop
-    # Only the read is known, so find the write that it missed in the transaction `step.target`. For a register, that is
-    # the transaction's last write of the key. For a list, it is the first append that the read lacks.
+    # The edge records only the read. Find the write of the transaction `step.target` that the read missed. For a
+    # register, this is the transaction's last write of the key. For a list, this is the transaction's first append that
+    # the read lacks.
     read = step.first_mop
     writes = table.find_mops(step.target, WRITE, int(table.key[read]))
     position = findings.append_position
@@ -136,9 +137,9 @@ def _find_overwriting_write(findings: Findings, step: CycleStep) -> int:
 
 
 def _find_preceding_write(findings: Findings, txn: int, later_write: int) -> int:
-    """Returns the write of transaction `txn` that `later_write` came after, to explain a ww dependency.
+    """Returns the last write of the transaction `txn` that precedes `later_write` on the same key.
 
-    If `txn` wrote the key several times, this is the last of its writes that took effect before `later_write`.
+    The result is used to explain a write-write (ww) dependency.
     """
     writes = findings.table.find_mops(txn, WRITE, int(findings.table.key[later_write]))
     position = findings.append_position

@@ -35,7 +35,8 @@ class EdgeList:
         # The edges that `extend` added in bulk. Each batch is four arrays with one entry per edge: the source node, the
         # target node, the index of the read or write that causes the edge, and the kind of edge, such as ww.
         self._batches: list[tuple[Ints, ...]] = []
-        # The edges that were added one by one, as (source node, target node, kind, index of the read or write).
+        # The edges that were not added in bulk. Each is a tuple of the source node, the target node, the kind of edge,
+        # and the index of the read or write that causes the edge.
         self._edges: list[tuple[int, int, int, int]] = []
 
     def extend(self, source: Ints, target: Ints, kind: Ints | int, mop: Ints) -> None:
@@ -55,8 +56,8 @@ class EdgeList:
 
         Each entry of the two lists holds a transaction, and the index of its read or write that causes the dependency.
 
-        For long lists, one edge per combination would be too many. The dependencies are then routed through extra
-        nodes.
+        For long lists, one edge per pair would be too many. The sources then point to a few shared helper nodes in the
+        graph, and paths lead from those nodes to the targets.
         """
         # One edge per target transaction is enough, so keep only the first entry of each transaction in `targets`.
         distinct_targets = list(dict(reversed(targets)).items())[::-1]
@@ -83,10 +84,11 @@ class EdgeList:
         """
         size = len(targets)
         index_of_target = {target: index for index, (target, _) in enumerate(targets)}
-        # The new graph node `prefix + i` will have a path to each of the first i transactions in `targets` (1 <= i <=
-        # size).
+        # Add the first chain of helper nodes. Node `prefix + i` leads to `targets[:i]`, so that one edge to it reaches
+        # all of those transactions. i runs from 1 to `len(targets)`.
         prefix = self.node_count - 1
-        # The new graph node `suffix + i` will have a path to each transaction in `targets[i:]` (0 <= i < size).
+        # Add the second chain of helper nodes. Node `suffix + i` leads to `targets[i:]`, so that one edge to it reaches
+        # all of those transactions. i starts at 0.
         suffix = self.node_count + size
         self.node_count += 2 * size
         for index, (target, mop) in enumerate(targets):

@@ -5,9 +5,11 @@ The search simulates running the transactions one at a time, under two rules:
 - A transaction runs only after its predecessors, which include the writers of the values that it reads.
 - A transaction may overwrite a value only after all readers of that value have run.
 
-A transaction is *risky* if a reader of its writes might not be able to run right after it. Other writers of the key
-would then have to wait. So risky transactions run only when no others can, normally the earliest first. That choice is
-a guess, so getting stuck does not prove that no order exists.
+Suppose that T writes x, and R reads that value but may not be able to run right after T. Running T then blocks all
+other writers of x until R has run. Such a T is called *risky*.
+
+Risky transactions run only when no others can, normally the earliest first. That choice is a guess, so getting stuck
+does not prove that no order exists.
 """
 
 from __future__ import annotations
@@ -26,7 +28,8 @@ class GreedyScheduler:
     """Builds a serial order greedily. Tracks which graph nodes are scheduled and what the others are waiting for."""
 
     def __init__(self, constraints: OrderConstraints, meter: BudgetMeter) -> None:
-        # The scheduler orders graph nodes. Most nodes are transactions; `OrderConstraints` describes the others.
+        # This class puts the nodes of a graph in order. Most nodes are transactions. Some are helpers, such as the node
+        # that stands for the initial state (see `OrderConstraints`).
         node_count = len(constraints.time_hints)
         self._meter = meter
         self._time_hints = constraints.time_hints
@@ -54,8 +57,10 @@ class GreedyScheduler:
         self._pending_readers = [0] * len(constraints.writers)
         self._blocked_writers: list[list[int]] = [[] for _ in constraints.writers]
         # Both heaps hold the transactions to try next, earliest first, as (event index, graph node). Entries may be
-        # outdated. A transaction moves to `_risky_heap` if scheduling it now might lead to a dead end. That heap is
-        # used only when `_ready_heap` is empty.
+        # outdated.
+        #
+        # A transaction moves to `_risky_heap` if placing it next in the order might block other transactions for good.
+        # That heap is used only when `_ready_heap` is empty.
         self._ready_heap: list[tuple[int, int]] = []
         self._risky_heap: list[tuple[int, int]] = []
 
@@ -104,13 +109,13 @@ class GreedyScheduler:
         return False
 
     def _find_delayed_readers(self, node: int) -> list[tuple[int, int]]:
-        """Finds the transactions that read from the transaction `node`, but may be unable to run right after it.
+        """Finds the readers of the transaction `node`'s writes that may not fit right after it in the order.
 
-        Such a reader is a risk, because nothing may overwrite the key until the reader has run. There are two reasons
-        for a delay. The reader may also depend on another transaction. Or it may write a value, and so have to wait for
-        the readers of the old value.
+        Returns a list of (key, reader) pairs. These readers can block the search, because nothing may overwrite a value
+        until all of its readers are placed.
 
-        Returns a list of (key, reader) pairs.
+        A reader may be delayed for two reasons. It may also depend on another transaction. Or it may write a value, and
+        so have to wait for the readers of the old value.
         """
         return [
             (key, reader)
@@ -158,8 +163,8 @@ class GreedyScheduler:
         self._has_run[node] = True
         for key in self._keys_read[node]:
             self._pending_readers[key] -= 1
-            # A transaction may overwrite this key only after all other readers of its current value have run. Retry the
-            # waiting writers when at most one reader remains, because that last reader may itself be one of the
+            # A transaction that wants to overwrite a value is blocked until all other readers of the value have run.
+            # Unblock these writers as soon as at most one reader is left, because that reader may itself be one of the
             # writers.
             if self._pending_readers[key] <= 1:
                 self._mark_ready(self._blocked_writers[key])
@@ -172,8 +177,8 @@ class GreedyScheduler:
             if not self._pending_predecessors[successor]:
                 heappush(self._ready_heap, (self._time_hints[successor], successor))
             elif self._pending_predecessors[successor] == 1:
-                # `successor` now waits for only one transaction, T. The scheduler may have postponed T because
-                # `successor` could not follow T directly. Now `successor` may be able to, so try T again.
+                # `successor` now waits for only one transaction, T. A transaction is postponed as risky while one of
+                # its readers also waits for other transactions. That reason may no longer apply to T, so try T again.
                 self._mark_ready([other for other in self._predecessors[successor] if self._is_risky[other]])
 
     def _mark_ready(self, nodes: list[int]) -> None:

@@ -63,8 +63,8 @@ class Findings:
         # True for each transaction that is known to have committed.
         # An indeterminate transaction starts as False, and becomes True if some read turns out to have seen its writes.
         self.committed: Ints = table.status == COMMITTED
-        # For each append, a number that gives its place in the order of its list, or -1 if no read returned its
-        # element. This is None unless the history is a list-append history.
+        # For each append, the position of the appended element, or -1 if no read returned the element. Within one list,
+        # a lower position means an earlier append. This is None unless the history is a list-append history.
         self.append_position: Ints | None = None
         # Explains why dependencies cannot be inferred, for example because a value was written twice. Otherwise None.
         self.malformed_reason: str | None = None

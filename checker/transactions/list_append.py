@@ -58,8 +58,8 @@ class ListVersions:
         run_interpreted_or_compiled(numba_kernels.build_write_hash_table, *columns, self._slots, self.duplicate_appends)
         # For each element in `value`, the index of the append that wrote it, or -1 if there is none.
         self.writer = self.look_up_appends(self.key, self.value)
-        # For each append, where its element is in `self.value`, which holds the longest read of every key. The entry is
-        # -1 if the element is not there, and for every read.
+        # `self.value` holds the longest read of every key, back to back. This array maps each append to the index of
+        # its element in `self.value`. The entry is -1 if the element is absent, or if the operation is a read.
         self.position = np.full(len(table.kind), -1, np.int32)
         has_writer = self.writer >= 0
         self.position[self.writer[has_writer]] = np.flatnonzero(has_writer)
@@ -78,8 +78,8 @@ class ListVersions:
             numba_kernels.compare_reads_with_longest_read, *columns, self.longest_read, self.mismatch
         )
         self.is_consistent[table.key[self.mismatch >= 0]] = False
-        # Mark the keys whose longest read contains an element twice. `position` remembers only one of the two places.
-        # So look for an element that is not at its remembered place.
+        # Mark the keys whose longest read contains an element twice. `self.position` stores only one index for each
+        # appended element. So an element is a duplicate if it also occurs at another index.
         positions = np.flatnonzero(self.writer >= 0)
         duplicates = positions[self.position[self.writer[positions]] != positions]
         self.is_consistent[self.key[duplicates]] = False
@@ -100,9 +100,10 @@ class ListVersions:
         return np.flatnonzero((self.table.kind == READ) & self.is_consistent[self.table.key])
 
     def end_positions(self, reads: Ints) -> Ints:
-        """Returns the index at which each read ends, exclusive, in the array of all keys' elements (`self.value`).
+        """Returns, for each read, the index in `self.value` just after the read's last element.
 
-        This works only for reads that are a prefix of the longest read of their key.
+        `self.value` holds the longest read of every key, back to back. So this works only for reads that are a prefix
+        of the longest read of their key.
         """
         return self.first[self.table.key[reads]] + self.table.length[reads]
 
@@ -203,9 +204,9 @@ def _report_lost_updates(findings: Findings, versions: ListVersions, prior_read:
     table = findings.table
     is_update = (prior_read >= 0) & (table.status[table.txn] == COMMITTED) & versions.is_consistent[table.key]
     updates = np.flatnonzero(is_update)
-    # Give every version of every list its own number, so that reads of the same version are easy to match. `first[key]
-    # + length` is almost enough, but the full list of one key would get the same number as the empty list of the next
-    # key. Adding `key` separates the two.
+    # Give every version of every list its own number, so that reads of the same version are easy to match. The number
+    # is the list's offset in the array of all elements, plus the length that was read, plus the key's index. Without
+    # the key's index, one key's full list would get the same number as the next key's empty list.
     version_read = versions.first[table.key] + table.key + table.length[prior_read]
     updates = updates[np.argsort(version_read[updates], kind="stable")]
     sorted_versions = version_read[updates]
@@ -362,10 +363,12 @@ def _intermediate_read_example(table: TransactionTable, read: int, append: int) 
 
 
 def _next_committed_positions(findings: Findings, versions: ListVersions) -> Ints:
-    """For each list element, finds the first element from there on that a committed transaction appended.
+    """For each list element, finds the first element at or after it that a committed transaction appended.
 
-    The result holds indices into `versions.value`, or `NEVER` if there is no such element. That array holds the lists
-    of all keys back to back. So the element found may belong to another key, and callers must check for that.
+    The result holds indices into `versions.value`, or `NEVER` if there is no such element.
+
+    `versions.value` holds the lists of all keys back to back. So the element found may belong to another key, and
+    callers must check for that.
     """
     is_committed = (versions.writer >= 0) & findings.committed[findings.table.txn[versions.writer]]
     positions = np.where(is_committed, np.arange(len(is_committed)), NEVER)
@@ -401,8 +404,10 @@ def _add_observed_edges(findings: Findings, versions: ListVersions) -> None:
         last_appends = np.where(table.length[reads] > 0, versions.writer[np.maximum(read_ends - 1, 0)], -1)
     _add_read_dependencies(findings, reads, last_appends)
 
-    # Add the rw edges, each from a read to the first committed append that the read did not see. Skip a read that ends
-    # with its own transaction's element. That transaction already has a ww edge to the next append.
+    # Add an anti-dependency (rw) edge from each read to the first committed append that the read did not see.
+    #
+    # No edge is needed if the reader itself appended the last element that it read. Its transaction then already has a
+    # write-write edge to the next append.
     overwrites = next_committed[read_ends]
     reads_own_append = (last_appends >= 0) & (table.txn[last_appends] == table.txn[reads])
     has_rw_edge = (overwrites < versions.first[table.key[reads] + 1]) & ~reads_own_append
@@ -411,9 +416,10 @@ def _add_observed_edges(findings: Findings, versions: ListVersions) -> None:
 
 
 def _add_read_dependencies(findings: Findings, reads: Ints, last_appends: Ints) -> None:
-    """Adds the wr edges. Each leads from the transaction that appended a read's last element to the reader.
+    """Adds a write-read (wr) edge for each read. If T2 reads [1, 2] and T1 appended the 2, the edge is T1 -> T2.
 
-    `last_appends[i]` is that append for `reads[i]`, or -1 if there is none. Uncommitted appends get no edge.
+    `last_appends[i]` is the append of the last element of `reads[i]`, or -1 if there is none. Uncommitted appends get
+    no edge.
     """
     txn = findings.table.txn
     has_edge = (last_appends >= 0) & findings.committed[txn[last_appends]]
@@ -421,7 +427,10 @@ def _add_read_dependencies(findings: Findings, reads: Ints, last_appends: Ints) 
 
 
 def _add_edges_of_inconsistent_keys(findings: Findings, versions: ListVersions, suspect_reads: Ints) -> None:
-    """Adds wr edges for the keys whose reads show no valid order. Their ww and rw edges are unknown."""
+    """Adds the write-read edges for the keys whose reads do not show one valid order of the elements.
+
+    Write-write and read-write edges depend on that order, so they cannot be inferred for these keys.
+    """
     table = findings.table
     reads = suspect_reads[table.length[suspect_reads] > 0]
     last_elements = table.elements[table.start[reads] + table.length[reads] - 1]
@@ -467,10 +476,10 @@ def _group_by_key(table: TransactionTable, mops: Ints) -> dict[int, list[tuple[i
 
 
 def _add_assumed_edges(findings: Findings, versions: ListVersions, assumed_order: VersionOrder) -> list[WriteOrder]:
-    """Orders the appends that were never read, by adding ww edges that follow from assumptions about the store.
+    """Adds write-write edges between the appends that were never read, and returns the pairs that were ordered.
 
-    For example, if each key is assumed to be linearizable, appends take effect in real-time order. `assumed_order`
-    holds the resulting order. Returns the pairs of appends that were ordered.
+    The caller derives `assumed_order` from assumptions about the store. For example, if each key is assumed to be
+    linearizable, appends take effect in real-time order.
 
     If the assumed order contradicts the reads of a key, the key gets no edges. The contradiction is reported as the
     anomaly "cyclic-versions".
@@ -500,9 +509,10 @@ def _add_assumed_edges(findings: Findings, versions: ListVersions, assumed_order
 def _merge_with_observed_order(
     versions: ListVersions, assumed_order: VersionOrder, unread_appends: dict[tuple[int, int], int]
 ) -> VersionOrder:
-    """Returns a copy of `assumed_order`, extended by the order of the elements that the reads show.
+    """Combines the assumed order of each list's elements with the order that the reads show, and returns the result.
 
-    `assumed_order` orders the elements of some lists by revision number or real time. Other lists are not added.
+    `assumed_order` comes from revision numbers or real time, and is not modified. The result covers only the keys that
+    `assumed_order` has.
     """
     merged: VersionOrder = {}
     for key, successors in assumed_order.items():

@@ -78,16 +78,16 @@ def _find_external_reads_and_writes(table: TransactionTable, *, of_lists: bool) 
     A write matters if other transactions can see it. They can see every append to a list, but only a transaction's last
     write of a register.
 
-    A read matters if its transaction committed. But a read that follows such a write of the same key in its own
-    transaction is left out, because its result reflects that write.
+    A read matters if its transaction committed, with one exception. If a transaction makes a write that matters and
+    then reads the same key, the read is left out. Its result only reflects that write.
     """
     txn_key_pairs = table.txn.astype(np.int64) << 32 | table.key
     writes = np.flatnonzero(table.kind == WRITE)
     if not of_lists:
         writes = _last_per_group(txn_key_pairs, writes)
     reads = np.flatnonzero((table.kind != WRITE) & (table.status[table.txn] == COMMITTED))
-    # Keep only the reads that come before their transaction's first write of the same key. If there is no such write,
-    # the lookup returns -1. That selects the NEVER appended to `writes`, so the read is kept.
+    # Drop each read that follows one of `writes` in the same transaction and on the same key. If the transaction has no
+    # such write, the lookup returns the index -1. So NEVER is added as a last entry, which keeps the read.
     first_write_in_txn = np.append(writes, NEVER)[_find_first_occurrences(txn_key_pairs[writes], txn_key_pairs[reads])]
     return reads[first_write_in_txn > reads], writes
 

@@ -1,8 +1,10 @@
 """The inner loops of dependency inference and cycle search, written so that numba can compile them.
 
-`jit.run_interpreted_or_compiled` runs each kernel as plain Python on small histories and compiles it for large ones, so
-the same source serves both. A kernel takes columns (on their own or grouped in named tuples), fills its output columns
-in place, and returns an integer.
+`jit.run_interpreted_or_compiled` runs each function as plain Python on small histories and compiles it for large ones.
+So the same source serves both.
+
+A function takes arrays of integers (columns), either on their own or grouped in named tuples. It fills its output
+arrays in place, and returns an integer.
 
 In names, `mop` stands for micro-operation: a single read, write or append within a transaction (`txn`).
 """
@@ -22,24 +24,26 @@ WR = 2
 RW = 4
 PROCESS = 8
 # Connecting many transactions to many others would take too many edges. So such dependencies pass through helper nodes
-# that are not transactions. The edge into the first helper node has the kind of the dependency. The edges that leave a
-# helper node have the kind AUXILIARY.
+# that are not transactions. Only the first edge of such a path is labeled with the real dependency, such as WW. The
+# edges that leave a helper node are labeled AUXILIARY.
 AUXILIARY = 16
 REALTIME = 32
 
-# Anomalies differ in how many rw (anti-dependency) edges their cycle may have. The next four constants are the modes of
-# the path search, and each puts a different limit on rw edges. To enforce the limit, the search remembers one yes-or-no
-# fact about each path, such as "has used an rw edge". The code calls this bit `state`.
+# The next four constants are the modes of `find_shortest_path`, which searches for dependency cycles. Each mode puts a
+# different limit on anti-dependency (rw) edges, because anomalies differ in how many they allow.
+#
+# To enforce the limit, the search keeps a flag called `state` for each path, such as "has used an rw edge".
 BASE_ONLY = 0  # A path may use only the edge types in the bit mask `PathRule.base_edges`, such as ww and wr.
 # A path may contain at most one rw (anti-dependency) edge. The search sets `state` to 1 once the path has used it.
 SINGLE_RW = 1
-# In this search mode, a path may not contain two rw edges in a row. The path's `state` bit is 1 while its latest edge
-# is an rw edge.
+# A path may not contain two anti-dependency (rw) edges in a row. The search sets `state` to 1 after an rw edge, and
+# back to 0 after any other dependency.
 NONADJACENT_RW = 2
-# A path must start with an rw (anti-dependency) edge. The search sets `state` to 1 once that edge is taken.
+# A path must start with an anti-dependency (rw) edge, and may contain more of them. The search sets `state` to 1 after
+# the first edge.
 #
-# This finds G2-item cycles, which have two rw edges in a row. The caller supplies the first of the two, from A to B.
-# The path from B back to A then starts with the second, and may contain more.
+# This mode finds G2-item cycles, which have two rw edges in a row. The caller picks an rw edge from A to B, and
+# searches for a path from B back to A.
 LEADING_RW = 3
 
 # These constants are indices into `SearchBuffers.counters`.
@@ -71,9 +75,9 @@ class InternalCheckColumns(NamedTuple):
 
     # 1 for a read that disagrees with an earlier read or append of the same transaction.
     is_inconsistent: Column
-    # 1 if the operation is out of order within its transaction. For a read, this means that it returned an element
-    # which the transaction appends only later. For an append, it means that the element is in the list ahead of one
-    # which the transaction appended earlier.
+    # 1 if the operation is out of order within its transaction. There are two cases:
+    # - A read returned an element that its transaction appends only later.
+    # - A transaction appended 1 and then 2, but the list has 2 before 1. The append of 2 is marked.
     is_premature: Column
     # For an append, this is 1 if it is its transaction's last append to that key, and 0 otherwise.
     is_final: Column
@@ -88,7 +92,7 @@ class GraphColumns(NamedTuple):
     `component` holds each node's strongly connected component. `returned` holds the event index at which each
     transaction completed.
 
-    Not all nodes are transactions. `find_shortest_path` assumes that exactly the first `len(returned)` nodes are.
+    `find_shortest_path` treats the first `len(returned)` nodes as transactions, and all later nodes as helper nodes.
     """
 
     first_edge: Column
@@ -105,18 +109,18 @@ class PathRule(NamedTuple):
     mode: int
     # A bit mask of the edge types, such as ww and wr, that a path may use any number of times.
     base_edges: int
-    # 1 if the search should act as if the path had just taken an rw (anti-dependency) edge when it starts, else 0.
+    # 1 if the path continues from an anti-dependency (rw) edge that must count toward the limit on such edges, else 0.
     initial_state: int
-    # The search keeps a flag for each path, such as "has used an rw edge". This says whether a path may end with the
-    # flag clear (0b01), with the flag set (0b10), or either way (0b11).
+    # The search keeps a flag for each path, such as "has used an rw edge". `accepting_states` lists the flag values
+    # with which a path may end: 0b01 for clear, 0b10 for set, and 0b11 for both.
     accepting_states: int
 
 
 class SearchBuffers(NamedTuple):
     """The working memory of `find_shortest_path`.
 
-    Every array except `counters` has two entries per graph node. The search may visit a node twice, because it tells
-    paths apart by one bit, such as whether they have used an rw edge.
+    The search keeps a flag for each path, such as "has used an anti-dependency edge". It may visit a node once with the
+    flag clear and once with the flag set. So every array except `counters` has two entries per graph node.
     """
 
     visited: Column
@@ -158,12 +162,12 @@ def compare_reads_with_longest_read(
 def build_write_hash_table(
     kind: Column, key: Column, value: Column, txn: Column, status: Column, slots: Column, duplicates: Column
 ) -> int:
-    """Builds a hash table in `slots` that maps (key, value) to the index of the micro-operation that wrote it.
+    """Fills the array `slots` with a hash table that maps (key, value) to the index of the write.
 
-    If two non-aborted writes have the same key and value, `duplicates` receives the first such pair.
+    If a write aborted and the client retried it, the table points to the retry. To achieve that, aborted writes are
+    inserted last and never replace an entry.
 
-    Aborted writes are inserted last and never replace an entry. So if a client retried a write after an abort, the
-    table points to the retry.
+    If two writes that did not abort have the same key and value, the first such pair is stored in `duplicates`.
     """
     slot_mask = len(slots) - 1
     for pass_number in range(2):
@@ -307,11 +311,15 @@ def find_earliest_reachable_completions(
 ) -> int:
     """For each transaction T, finds the earliest completion among the transactions that can be reached from T.
 
-    The result is stored in `earliest`. Paths use only the edge types in the bit mask `base_edges`. Those edges must
-    form no cycle, and `order` must list the transactions in reverse topological order.
+    There are two outputs:
 
-    `earliest_via_rw` gets the same result for paths that also have exactly one rw edge. It is computed from the
-    finished `earliest`, so it is correct only after this function has been called twice.
+    - `earliest` covers the paths that use only the edge types in the bit mask `base_edges`.
+    - `earliest_via_rw` covers the paths that also use exactly one anti-dependency (rw) edge.
+
+    To get `earliest_via_rw`, call this function twice. The first call completes `earliest`, and the second builds on
+    it.
+
+    The base edges must form no cycle, and `order` must list the transactions in reverse topological order.
     """
     for node in order:
         best = NEVER
@@ -332,8 +340,8 @@ def find_earliest_reachable_completions(
 def get_path_state_after_edge(kind: int, state: int, mode: int, base_edges: int) -> int:
     """Checks whether a path may continue with an edge of type `kind`, without using too many rw edges.
 
-    For example, `mode` SINGLE_RW allows one rw (anti-dependency) edge. `state` is then 0 before that edge and 1 after
-    it, and a second rw edge is refused.
+    `state` is a flag that tracks the path's anti-dependency (rw) edges. For example, the mode SINGLE_RW allows one rw
+    edge. The flag changes from 0 to 1 at that edge, and a second rw edge is refused.
 
     Returns the new `state`, or -1 if the edge is refused.
     """
@@ -355,8 +363,8 @@ def get_path_state_after_edge(kind: int, state: int, mode: int, base_edges: int)
 #
 # The search from `starts[i]` can succeed in two ways:
 # - It reaches the node `goals[i]`.
-# - It reaches a transaction that returned before the event index `limits[i]`. This finds cycles that a real-time edge
-#   closes.
+# - It reaches a transaction that returned before the event index `limits[i]`. If the limit is the start's invocation, a
+#   real-time edge leads from that transaction back to the start, and closes a cycle.
 #
 # Each search stays within one strongly connected component, and stops once it cannot beat the best path so far.
 def find_shortest_path(
@@ -402,9 +410,8 @@ def find_shortest_path(
                     if is_end and rule.accepting_states >> state & 1:
                         end = successor
                         break
-                    # Some graph nodes are not transactions, and only pass a dependency on. An edge that leaves such a
-                    # node adds nothing to the path's length, so its target joins the current level of the breadth-first
-                    # search.
+                    # Helper nodes are not transactions, so an edge that leaves a helper node has length 0. The node at
+                    # the end of such an edge therefore stays in the current level of the breadth-first search.
                     if node >= txn_count:
                         queue[queue_size] = successor
                         queue_size += 1

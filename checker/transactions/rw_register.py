@@ -5,8 +5,8 @@ partly known:
 
 - The initial value comes first.
 - If a transaction reads or writes a value and then writes another, the second value comes after the first.
-- `version_order.py` derives more of the order from the store's revision numbers, or if each key is assumed to be
-  linearizable.
+- The store's revision numbers order more writes (see `version_order.py`). So does real time, if each key is assumed to
+  be linearizable.
 
 `version_order_search.py` tries to find a valid order for the remaining writes.
 
@@ -33,8 +33,8 @@ _MOPS_PER_BUDGET_STEP = 8
 class _RegisterMops:
     """Holds the reads and writes of register transactions as Python lists, with two lookup tables for the writes.
 
-    - `write_by_version` maps (key, value) to the index of the write. If a client retried an aborted write, the retry
-      wins.
+    - `write_by_version` maps (key, value) to the index of the write. If a client retried an aborted write, the table
+      points to the retry.
     - `final_write` maps (transaction, key) to the index of the transaction's last write of that key.
     """
 
@@ -173,11 +173,13 @@ def _lost_update_examples(table: TransactionTable, updates: dict[Version, list[i
 def _add_dependency_edges(
     findings: Findings, mops: _RegisterMops, internal_order: VersionOrder, assumed_order: VersionOrder
 ) -> None:
-    """Adds a wr edge for each read, and the ww and rw edges that follow from the known order of the writes.
+    """Adds the write-read (wr), write-write (ww) and read-write (rw) edges between register transactions.
 
-    If T2 reads a value from T1 and then overwrites it, this adds only a wr edge, and no ww edge. Usually the ww edge
-    would be redundant, because the wr edge already puts T1 first. Under a weak model such as read uncommitted, the ww
-    edge could even be wrong. There, a read does not prove that T1's write is ordered before T2's.
+    Each read gets a wr edge from its writer. The ww and rw edges follow from the known order of the writes.
+
+    If T2 reads a value from T1 and then overwrites it, no ww edge is added. The wr edge already puts T1 first, so the
+    ww edge would usually be redundant. Under read uncommitted it could even be wrong, because that model does not
+    require T1's write to be ordered before T2's.
     """
     edges = findings.edges
     txn = mops.txn
@@ -216,8 +218,8 @@ def _add_dependency_edges(
                     edges.add_all_pairs(find_writers(key, [earlier_value]), later_writers, numba_kernels.WW)
                 edges.add_all_pairs(readers.get((key, earlier_value), ()), later_writers, numba_kernels.RW)
         # A transaction that read the key's initial value must come before every writer of the key. It is enough to add
-        # rw edges to the writers that could have been first. The other writers are already known to follow one of
-        # those.
+        # anti-dependency (rw) edges to the writes that have no known earlier write. Every other write is already known
+        # to follow one of those.
         first_writers = [
             (txn[write], write) for value, write in write_by_value.items() if value not in values_with_predecessor
         ]

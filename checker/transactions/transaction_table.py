@@ -158,7 +158,8 @@ class _IntegerEncoder:
             codes = np.array(values, np.int64)
         except OverflowError:
             raise _NotAnIntegerError from None
-        # NIL is the integer that stands for nil. If the history contains that very integer, the two would be confused.
+        # The integer NIL stands for nil. If the history contains that same integer as a real value, this encoding would
+        # confuse the two, so refuse to use it.
         if np.count_nonzero(codes == NIL) != nil_count:
             raise _NotAnIntegerError
         return codes
@@ -298,7 +299,8 @@ def _fill_transaction_columns(table: TransactionTable) -> None:
         table.returned = np.array([NEVER if op.returned is None else op.returned for op in operations], np.int64)
         table.process = np.array([numbers.setdefault(op.process, len(numbers)) for op in operations], np.int64)
     table.process = _split_into_sessions(table.process, table.status)
-    # An info completion does not bound when the transaction took effect, and a failed transaction never took effect.
+    # Keep the return position only for committed transactions, so that real time orders nothing after the others. An
+    # indeterminate transaction may take effect after its info event, and a failed transaction never takes effect.
     table.returned = np.where(table.status == COMMITTED, table.returned, NEVER)
 
 
@@ -387,8 +389,8 @@ def _store_revisions(
         if len(table.length) and isinstance(value, list | tuple):
             value = value[-1] if value else None
         key_code = key_codes.get(freeze(key))
-        # Skip a key that is not in the table, because it has no writes to put in order. This happens if the key appears
-        # only in reads of uncommitted transactions, which the table leaves out.
+        # Skip a key that has no ID, because it has no writes to put in order. This happens if the key appears only in
+        # reads of uncommitted transactions, and such reads are not encoded.
         if key_code is None:
             continue
         value_code = int(encoder.encode([value])[0])

@@ -40,7 +40,10 @@ def order_versions_by_revision_and_time(findings: Findings, *, linearizable_keys
 
 
 def _order_by_revision(table: TransactionTable) -> Iterator[tuple[int, int, int]]:
-    """Yields (key, earlier value, later value) for the versions of each key that have consecutive revisions."""
+    """Orders each key's values by the revision numbers that the store reported for them.
+
+    Yields (key, earlier value, later value) for each pair of neighbors in that order.
+    """
     revisions_by_key: dict[int, list[tuple[int, int]]] = {}
     for (key, value), revision in table.revisions.items():
         revisions_by_key.setdefault(key, []).append((revision, value))
@@ -75,8 +78,9 @@ def _order_by_real_time(findings: Findings) -> Iterator[tuple[int, int, int]]:
         returned = int(table.returned[txn])
         if returned < NEVER:
             events.append((returned, True, key, txn))
-    # Maps each key to the transactions on it that completed most recently. A transaction is removed once a newer one
-    # has both begun and completed after it. So the transactions of one key all overlap in time, and are few.
+    # For each key, this holds the most recently completed transactions that used the key. T1 leaves the set when a
+    # transaction T2 completes that began after T1 had completed. So the transactions in one set all overlap in time,
+    # which keeps the set small.
     frontiers: dict[int, set[int]] = {}
     frontier_at_invocation: dict[tuple[int, int], set[int]] = {}
     for _, is_completion, key, txn in sorted(events):

@@ -1,11 +1,13 @@
 """Turns what is known about the order of a history's writes into constraints for one consistency model.
 
 A history does not always reveal the order in which the values of a key were written. A consistency model holds if at
-least one possible order creates no dependency cycle that the model forbids.
+least one possible order of the writes creates no dependency cycle that the model forbids.
 
-`OrderFacts` holds what the history proves. `OrderConstraints` turns those facts into a graph whose nodes must be put in
-order. Two searches look for such an order. `greedy_serial_order.py` is fast but may miss a solution.
-`version_order_search.py` is exact, but can handle only a limited number of transactions.
+`OrderFacts` holds what the history proves. `OrderConstraints` turns those facts into a graph of transactions, with
+edges that mean "must come before". Two searches try to order the transactions in that graph:
+
+- `greedy_serial_order.py` is fast, but may miss a solution.
+- `version_order_search.py` is exact, but can handle only a limited number of transactions.
 """
 
 from __future__ import annotations
@@ -19,8 +21,8 @@ from .transaction_table import NEVER, TransactionTable
 INITIAL = -1
 """The fictitious transaction that wrote the initial version of every key."""
 
-# These kinds of cycles depend on how the writes to each key are ordered. The most severe kind comes first.
-# A consistency model that forbids one kind of cycle also forbids the more severe kinds.
+# Whether these kinds of dependency cycles exist depends on the order of the writes to each key. They are listed from
+# most to least severe. A consistency model that forbids one kind also forbids the more severe kinds.
 G_SINGLE = "G-single"
 G_NONADJACENT = "G-nonadjacent"
 G2_ITEM = "G2-item"
@@ -110,9 +112,9 @@ class OrderConstraints:
         # edge leads from a begin to a commit, so a second rw edge cannot follow it. All other dependencies lead from a
         # commit to a begin.
         is_split = cycle_kind == G_NONADJACENT
-        # Some models forbid only the cycles with at most one rw edge (G-single). Under those, different readers may see
-        # the writes in different orders. A reader has to see a write only if a chain of dependencies leads from the
-        # write to the reader.
+        # A model that forbids only G-single and worse cycles needs no single order of all transactions. It lets
+        # different readers see the writes in different orders. A reader has to see a write only if a chain of
+        # dependencies leads from the write to the reader.
         self.needs_serial_order = cycle_kind != G_SINGLE
         self._txns = txns
         self._nodes_per_txn = 2 if is_split else 1
@@ -146,7 +148,7 @@ class OrderConstraints:
             self._add_write_locks()
 
     def transactions_of(self, nodes: Iterable[int]) -> list[int]:
-        """Returns the distinct transactions that these nodes belong to, in the order of the nodes."""
+        """Converts graph nodes to their transactions, keeping the order. Duplicates and helper nodes are dropped."""
         indices = dict.fromkeys(node // self._nodes_per_txn for node in nodes)
         return [self._txns[index] for index in indices if index < len(self._txns)]
 
@@ -187,8 +189,9 @@ class OrderConstraints:
     def _add_realtime_edges(self, table: TransactionTable) -> None:
         """Orders each transaction after all transactions that returned before it began.
 
-        An edge for every such pair would be too many. Instead, the completions form a timeline of helper nodes. Each
-        transaction gets one edge, from the last helper node before its start.
+        One edge per pair would make the graph too large. So each completion gets a helper node, and these nodes are
+        chained in time order. A transaction then needs only one edge, from the last completion before its start. The
+        chain connects it to all earlier completions.
         """
         completions = sorted((int(table.returned[txn]), txn) for txn in self._txns if table.returned[txn] < NEVER)
         chain_end = len(self.time_hints) - 1
@@ -214,8 +217,8 @@ class OrderConstraints:
             versions = sorted(
                 (first_return, writer) for writer, (first_return, _) in spans.items() if writer != INITIAL
             )
-            # An edge for every pair of writers would be too many, so the loop adds a chain of extra graph nodes. Node
-            # `chain_base + i` comes after the first i writers in `versions`. One edge from that node then orders a
+            # One edge per pair of writers would make the graph too large. So the loop adds helper nodes, where node
+            # `chain_base + i` comes after the first i writers in `versions`. A single edge from that node then puts a
             # transaction after all i writers.
             chain_base = len(self.time_hints) - 1
             for index, (first_return, writer) in enumerate(versions):
@@ -223,14 +226,16 @@ class OrderConstraints:
                 earlier_count = bisect_left(versions, (last_invocation, INITIAL))
                 if index and earlier_count:
                     self.edges.append((chain_base + min(earlier_count, index), self._begin_node[writer]))
-                # A writer that is later in `versions` may still have to come before this one. That happens if a
-                # transaction began after the other value was written, and read or wrote this value. Add an edge for
-                # each such writer. There are few of them, unless real time contradicts itself, which ends the loop.
+                # A writer W that is later in `versions` may still have to precede `writer`. That happens if a
+                # transaction began after W's value was known to exist, but used the value from `writer`. Add an edge
+                # for each such W.
+                #
+                # This loop is short. Either there are few such writers, or the loop finds a contradiction and stops.
                 for _, other_writer in versions[index + 1 : earlier_count]:
                     self.edges.append((self._commit_node[other_writer], self._begin_node[writer]))
                     if spans[other_writer][1] > first_return:
-                        # Real time requires each of these two writes to come before the other. That contradiction
-                        # already rules out every order, so there is no need to add more edges.
+                        # Real time requires each of these two writes to come before the other. So no valid order
+                        # exists, and further constraints would change nothing.
                         break
                 self.time_hints.append(-1)
                 self.edges.append((self._commit_node[writer], chain_base + index + 1))

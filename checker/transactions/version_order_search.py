@@ -124,8 +124,8 @@ def has_valid_version_order(constraints: OrderConstraints, meter: BudgetMeter) -
         if not undecided:
             return True
         if constraints.needs_serial_order:
-            # When the search looks for a serial order, two writes that have been ordered never need another check. So
-            # pass on only the pairs of writes that are still undecided.
+            # In a serial order, later choices cannot invalidate the order of two writes without creating a cycle. So
+            # the branches below need to examine only the pairs of writes that are still undecided.
             pairs = undecided
         key, first, second = undecided[0]
         # Try both orders of the two writes. The stack is last in, first out, so (first, second) is explored first.
@@ -137,7 +137,10 @@ def has_valid_version_order(constraints: OrderConstraints, meter: BudgetMeter) -
 
 
 class _PartialOrder:
-    """The transitive closure of the edges chosen so far, stored as one bit set per node and direction."""
+    """Tracks which transactions are known to precede which others, given the choices that the search has made so far.
+
+    This is a transitive closure. Each graph node has a bit mask of its ancestors and a bit mask of its descendants.
+    """
 
     def __init__(self, constraints: OrderConstraints) -> None:
         node_count = len(constraints.time_hints)
@@ -192,17 +195,17 @@ class _PartialOrder:
             meter.spend(1 + len(pairs) // 8, 16 * node_count * (node_count // 8 + 32))
             if not has_changed:
                 return undecided
-            # If the model needs a serial order, two writes that have been ordered never need another check. Under
-            # weaker models, an edge that is added later can still make their order invalid. So those models recheck all
-            # pairs.
+            # For a serial order, `order_writes` also puts the readers of the older value before the newer write. So a
+            # decided pair of writes stays valid, and can be dropped. Weaker models do not add those edges. A later edge
+            # can then invalidate a decided pair, so all pairs must be checked again.
             if self._needs_serial_order:
                 pairs = undecided
 
     def _can_precede(self, key: int, earlier: int, later: int) -> bool:
         """Checks whether the transaction `earlier` can write `key` before the transaction `later` does.
 
-        It cannot if `later` is already known to precede `earlier`. Nor can it if `later` precedes a transaction that
-        read the value of `earlier`.
+        It cannot if `later` is already known to precede `earlier`. It also cannot if `later` precedes a transaction
+        that read what `earlier` wrote. That reader would have seen a value that was already overwritten.
         """
         return not self._descendants[later] & (1 << earlier | self._reader_bits[key].get(earlier, 0))
 

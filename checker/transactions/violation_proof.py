@@ -165,7 +165,10 @@ def _drop_unused_lemmas(
 
 
 def _orders_used_by(facts: OrderFacts, cycle: Cycle) -> set[WriteOrder]:
-    """Returns the assumptions of the form "write A precedes write B" that this dependency cycle may rely on."""
+    """Returns the orderings "write A precedes write B" that the edges of this dependency cycle may rely on.
+
+    The proof uses them to find out which of its earlier steps are needed.
+    """
     orders = set()
     for step in cycle.steps:
         if step.kind in {WW, RW}:

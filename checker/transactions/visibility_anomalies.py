@@ -7,10 +7,10 @@ In the first four anomalies, a transaction T misses a write of another transacti
 
 | anomaly | T should have seen the write because ... | weakest model that forbids it |
 |---|---|---|
-| observed-transaction-vanishes | an earlier read of T saw W | monotonic atomic view |
-| fractured-read | any read of T saw W | read atomic |
-| G-monotonic | an earlier read of T saw W, directly or indirectly | monotonic view |
-| causality-violation | any read of T saw W, directly or indirectly | causal consistency |
+| observed-transaction-vanishes | T read from W before the miss | monotonic atomic view |
+| fractured-read | T read from W at any point | read atomic |
+| G-monotonic | T read from W before the miss, directly or indirectly | monotonic view |
+| causality-violation | T read from W at any point, directly or indirectly | causal consistency |
 
 "Indirectly" means, for example, that T reads from a transaction that read from W.
 
@@ -149,9 +149,9 @@ class _ReadsFromGraph:
         for read, writer in self._iter_required_writes(rule):
             if read.source is None or self._is_list_append:
                 return self._missed_write_example(read, writer, rule)
-            # The read should have seen the value from `writer`, but it returned the value from another transaction,
-            # `read.source`. That is legal only if `read.source` overwrote the value from `writer`. So record that
-            # `writer` came first. A cycle of such orders is a violation.
+            # By the visibility rule, this read must see the write of the transaction `writer`, or a newer write. The
+            # read returned a value from another transaction, `read.source`. So record that `writer` must precede
+            # `read.source`. If these requirements form a cycle, the rule is violated.
             predecessors.setdefault(read.source, set()).add(writer)
             reasons.setdefault((writer, read.source), read)
         for writer, source in pairwise(_find_cycle(predecessors)):

@@ -29,8 +29,8 @@ INVENTED = rules.INVENTED
 REFUSED = rules.REFUSED
 # The next two anomalies are only warnings:
 # - A silent watch does not prove a bug, because its connection may have died unnoticed.
-# - A progress notification for a revision before the watch's start is true, but risky. A client that resumes from that
-#   revision gets events that it did not ask for.
+# - A progress notification may name a revision from before the watch's start. That is not wrong. But a client that
+#   resumes from that revision gets events that it did not ask for.
 SILENT_STREAM = "watch-silent-stream"
 PROGRESS_BEFORE_START = "watch-progress-before-start"
 ALLOWED = frozenset({SILENT_STREAM, PROGRESS_BEFORE_START})

@@ -1,8 +1,9 @@
 """Reconstructs the store's sequence of changes from the updates of clients and the events of all watches.
 
-An acknowledged update names its revision. An indeterminate update is part of the sequence only if some watch delivered
-it; from then on, every watch must deliver it. Nothing is assumed about the other revisions, which may belong to other
-keys or may not exist.
+The sequence contains every acknowledged update, at the revision that the store reported. It contains an indeterminate
+update only if some watch delivered that update. The other watches of the key must then deliver the update too.
+
+The sequence may skip revision numbers. Those revisions may belong to other keys, or may not exist.
 """
 
 from __future__ import annotations
@@ -25,8 +26,8 @@ class ChangeLog:
     def __init__(self, updates: Sequence[KeyUpdate], streams: Sequence[Stream], meter: BudgetMeter) -> None:
         self.anomalies: list[WatchAnomaly] = []
         self._acknowledged: dict[KeyChange, Op] = {}
-        # The changes that are known only from watch events, because no client received an acknowledgment for them. Each
-        # maps to the first watch that delivered it, and to the client operation that recorded the delivery.
+        # The changes that a watch delivered, but that no client got an acknowledgment for. Each maps to its first
+        # delivery, as (watch, the operation that received the event).
         self._observed: dict[KeyChange, tuple[Stream, Op]] = {}
         self._indeterminate: dict[tuple[str, Hashable], deque[Op]] = defaultdict(deque)
         self._failed: dict[tuple[str, Hashable], Op] = {}
@@ -100,8 +101,9 @@ class ChangeLog:
     def may_be_discarded(self, change: KeyChange, stream: Stream, receiver: Op) -> bool:
         """Returns whether the store may have discarded a change before the watch could deliver it.
 
-        Some stores keep only the latest few changes of each key. The change may then be gone if enough newer updates
-        began before the operation `receiver` completed.
+        Some stores keep only the latest few changes of each key. `receiver` is the operation with which the client
+        received events from the watch. The change may be gone if enough newer updates began before `receiver`
+        completed.
         """
         if stream.kept_versions is None:
             return False
