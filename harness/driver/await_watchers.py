@@ -76,11 +76,11 @@ def _catch_up(loop: LoopState, worker: Worker, op: Op) -> bool:
 
 
 def _resume_and_wait(loop: LoopState, worker: Worker, op: Op, *, may_stall: bool) -> dict[str, Any] | None:
-    """Reopens a watch, and waits for it to deliver changes.
+    """Reopens a watch, and waits for it to deliver changes. Returns the result, or None if a step failed.
 
     Normally both steps form one operation, and the checker reports a violation if no change arrives. Pass `may_stall`
-    if the node is allowed to deliver nothing. The steps are then sent as two operations, which the checker does not
-    report.
+    if the node is allowed to deliver nothing. Reopening and waiting are then two separate operations, so that this
+    check does not apply.
     """
     timeout_ns = loop.recovery_timeout_ns
     if not may_stall:

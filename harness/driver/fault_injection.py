@@ -20,15 +20,19 @@ from splitbrain.harness.faults.triggers import EndFault, FaultScheduler, MissedF
 
 
 def run_due_fault_actions(loop: LoopState, now_ns: int) -> None:
-    """Starts and ends the faults that are due, unless they have to be delayed or prolonged."""
+    """Starts and ends the faults that are due.
+
+    A new fault is postponed while the cluster is not ready for it. An active fault is prolonged if `loop.fault_timing`
+    asks for that.
+    """
     scheduler = loop.fault_scheduler
     if loop.kills_awaiting_leader and has_live_leader(loop.log):
         for fault in loop.kills_awaiting_leader.values():
             loop.cluster.inject(fault)
         loop.kills_awaiting_leader.clear()
     if loop.fault_timing.must_hold(scheduler, loop.unrecovered_faults, now_ns):
-        # The cluster is not ready for another fault, so postpone all remaining faults. If the next fault is overdue,
-        # add that time to the delay. For example, a fault that is 3 s overdue would still be due after a delay of 1 s.
+        # The cluster is not ready for another fault, so postpone all remaining faults by one retry interval. If the
+        # next fault is already 3 s overdue, postpone them by 3 s more, or that fault would still be due now.
         scheduler.suspend_schedule(min(now_ns, scheduler.next_due_ns), now_ns + RETRY_INTERVAL_NS)
         loop.log.faults_delayed = True
     for action in scheduler.pop_due_actions(now_ns):
@@ -128,7 +132,10 @@ def record_fault_phase_change(loop: LoopState, step: FaultProgress) -> None:
 
 
 def _record_fault_step(loop: LoopState, step: FaultProgress) -> None:
-    """Appends a fault's new phase to the run log and to faults.jsonl. Its time must count from the start of the run."""
+    """Logs a fault's progress, such as its start or end, in the run log and in faults.jsonl.
+
+    `step.at` must be the time since the start of the run.
+    """
     loop.log.fault_steps.append(step)
     fault = loop.log.fault_by_id(step.fault)
     line = {

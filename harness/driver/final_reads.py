@@ -133,7 +133,8 @@ def run_final_reads(loop: LoopState) -> None:
             poll_cluster(loop, deadline_ns)
             continue
         pending = _list_missing_reads(loop, reads)
-        # Retrying is pointless if all reads have succeeded, or if only nodes that keep crashing are left.
+        # Stop if no read is missing. Also stop if every missing read needs a node that keeps crashing, because retrying
+        # those reads is pointless.
         if {read.node for read in pending} <= loop.log.crash_looping_nodes(started_at_ns):
             break
         # Pause before retrying the reads that failed. `poll_cluster` is no use as a pause, because it returns as soon

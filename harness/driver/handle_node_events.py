@@ -37,8 +37,8 @@ def handle_node_event(loop: LoopState, event: NodeEvent) -> None:
             _sample_commit_index(loop, event, at_ns)
             return
         case "appended" | "cut" | "vote-granted" | "durable":
-            # These events are too frequent to be written to cluster.jsonl. The harness collects them only for timing
-            # faults, as in "kill the node after its next vote".
+            # These events are too frequent to be written to cluster.jsonl. The harness collects them only to decide
+            # when a fault starts or ends, as in "kill the node after its next vote".
             return
     loop.recording.append_line("cluster.jsonl", {"t": at_ns, "node": event.node, "kind": event.kind, **event.fields})
 

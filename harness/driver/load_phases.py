@@ -36,8 +36,8 @@ from splitbrain.harness.faults.triggers import FaultScheduler
 from splitbrain.harness.util.text import format_count
 from splitbrain.harness.util.units import NEVER_NS, SECOND
 
-# A run that has tested too little is extended with extra faults. That stops if the cluster seems stuck, which means
-# that no operation has succeeded for this long since the last fault ended.
+# The harness stops extending a run with extra faults once the cluster seems stuck. The cluster seems stuck if no
+# operation has succeeded for this long after the last fault ended.
 UNRESPONSIVE_AFTER_NS = 2 * SECOND
 PROGRESS_UPDATES_PER_SECOND = 4
 OPS_PER_PROGRESS_UPDATE = 1_000

@@ -163,7 +163,8 @@ def _start_run(loop: LoopState) -> bool:
     early_events, is_ready = _await_first_leader(loop)
     loop.before_load()
     loop.start_ns = loop.log.start_ns = loop.cluster.now()
-    # Events during the first election are recorded only now, because their times must count from `start_ns`.
+    # Now record the events from the first election. They had to wait, because event times are stored relative to
+    # `start_ns`, which was not known until now.
     for event in early_events:
         handle_node_event(loop, event)
     if not is_ready:

@@ -21,7 +21,8 @@ from splitbrain.workloads.arrivals import Load
 from splitbrain.workloads.generator import Op
 
 RETRY_INTERVAL_NS = 100 * MILLISECOND
-# The load stops if a node keeps crashing. Only the crashes within this most recent period are counted.
+# The clients stop if a node keeps crashing. To detect that, the harness counts crashes in a sliding window of this
+# length.
 CRASH_LOOP_WINDOW_NS = 10 * SECOND
 # After the faults, the harness writes to this key to test that the cluster accepts updates again. No workload uses it.
 RECOVERY_PROBE_KEY = "healed"

@@ -10,7 +10,7 @@ from splitbrain.harness.driver.submit_client_operations import handle_completion
 
 
 def poll_cluster(loop: LoopState, deadline_ns: int) -> None:
-    """Waits until `deadline_ns` at most for operation results, fault progress or node events, and handles them."""
+    """Waits for operation results, fault progress or node events, and handles them. Gives up at `deadline_ns`."""
     for report in loop.cluster.poll(deadline_ns):
         match report:
             case Completion():

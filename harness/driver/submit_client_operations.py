@@ -43,8 +43,8 @@ def invoke_operation(loop: LoopState, invocation: Invocation, preferred_node: st
     if loop.is_final_phase and _is_known_to_be_healed(loop, preferred_node):
         details["final"] = True
     if op.f in WORKLOADS[op.workload].reads:
-        # Only the workload's code knows which operations are reads. Reports do not load that code, so record the fact
-        # in the history.
+        # Mark the operation as a read in the history. The code that builds reports needs this mark, because it does not
+        # load the workload, which defines the read operations.
         details["readonly"] = True
     # The start time is recorded before the request is sent. If it were recorded afterwards, the operation might take
     # effect before its recorded start, and the checker could report a violation in a correct store.
@@ -87,8 +87,9 @@ def handle_completion(loop: LoopState, completion: Completion) -> None:
     details = _completion_details(completion, error)
     session_lost = _has_lost_session(loop, invoked, completion)
     if session_lost and completed.type == "ok" and WORKLOADS[invoked.workload].is_read(invoked.f, invoked.value):
-        # Guarantees such as read-your-writes hold only within one connection, and the client reconnected during this
-        # read. Its result may rightly be stale, so it is recorded as `fail`, which the checker ignores.
+        # The client reconnected during this read. Guarantees such as read-your-writes hold only within one connection,
+        # so even a correct store may have returned a stale value. Record the read as `fail`, so that the checker
+        # ignores it.
         details["error"] = list(SESSION_LOST_ERROR)
         _append_history_event(loop, worker, msgspec.structs.replace(invoked, type="fail"), at_ns, details)
     else:
@@ -107,7 +108,7 @@ def handle_completion(loop: LoopState, completion: Completion) -> None:
 
 
 def _completion_details(completion: Completion, error: list[Any] | None) -> dict[str, Any]:
-    """Returns details for an operation's result in the history: the node, waiting time, error and attempts."""
+    """Returns the extra fields for an operation's result in the history, such as the node and the error."""
     attempts = completion.attempts
     details: dict[str, Any] = {"node": ""}
     if attempts:
@@ -149,7 +150,7 @@ def _track_successful_operation(loop: LoopState, invoked: Op, completed: Op, nod
 
 
 def _track_final_operation(loop: LoopState, invoked: Op, completed: Op, completion: Completion) -> None:
-    """Records whether a test write on the healed cluster has succeeded, and which nodes have served the final reads."""
+    """Records the result of a read or write that tests the cluster after all faults have ended."""
     workload = WORKLOADS[completed.workload]
     if completed.f == workload.final:
         loop.error_tracker.record_final_read(ReadId.from_op(invoked), completion)

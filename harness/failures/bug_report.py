@@ -57,7 +57,8 @@ def write_bug_report(scenario: Scenario, failed_run: Path, folder: Path | None) 
     run = read_run(failed_run)
     build_option = ""
     if scenario.plan.build.startswith("git:"):
-        # The test must run against the current checkout. If it were pinned to the failing revision, no fix could pass.
+        # The generated regression test must run against the current checkout. If the test were pinned to the failing
+        # revision, it would keep failing after the bug is fixed.
         revision = (run.metadata.get("build") or {}).get("revision")
         build_option = f" --build git:{revision}" if revision else f" --build {scenario.plan.build}"
         scenario = replace_scenario_fields(scenario, build=DEFAULT_BUILD)

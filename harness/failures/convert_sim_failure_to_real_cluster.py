@@ -79,7 +79,10 @@ def _translate_fault(fault: Fault, node_count: int) -> tuple[Fault | None, str |
 
 
 def _find_missing_dependencies(kept_faults: Sequence[Fault], original_faults: Sequence[Fault]) -> dict[str, str]:
-    """Finds the kept faults that depend on a fault which was left out. Returns {kept id: left-out id}."""
+    """Finds the faults in `kept_faults` that refer to a fault that was dropped from `original_faults`.
+
+    Returns a dict from the id of each such fault to the id of the dropped fault.
+    """
     omitted_ids = {fault.id for fault in original_faults} - {fault.id for fault in kept_faults}
     return {
         fault.id: dependency_id
@@ -120,8 +123,8 @@ def is_failure_reproduced(expected: Failure | None, actual_failures: Sequence[Fa
             return True
         invariants = {expected.kind, REAL_INVARIANT_BY_SIMULATED.get(expected.kind, expected.kind)}
         return any(failure.check == Check.INVARIANT and failure.kind in invariants for failure in actual_failures)
-    # Any two invalid histories match, because chance decides which workload is affected. Any two liveness failures
-    # match as well, because on a real cluster they all look like reads without a response.
+    # Any invalid history counts as reproducing another, because chance decides which workload is affected. The same
+    # goes for liveness failures, because a real cluster shows each of them just as reads that get no response.
     if expected.check in {Check.HISTORY, Check.LIVENESS}:
         return expected.check in actual_checks
     return expected in actual_failures

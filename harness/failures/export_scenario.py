@@ -43,8 +43,8 @@ from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.units import MILLISECOND
 
 MEASUREMENT_SALTS = range(1, 21)
-# How long a restarted node takes to accept connections, as a local process and in Docker. Each value is a measured
-# median (of 412 and of 34 restarts) on a busy 2-core machine.
+# This is how long a restarted node takes to accept connections. The values are medians from a busy 2-core machine,
+# measured over 412 restarts of local processes and 34 restarts in Docker.
 NODE_START_NS = {"local": 600 * MILLISECOND, "docker": 2_700 * MILLISECOND}
 # An exported run lasts this much longer than the simulated one, because real nodes are slower.
 EXTRA_RUN_SECONDS = {"local": 2.0, "docker": 5.0}
@@ -73,7 +73,9 @@ class ExportResult(msgspec.Struct, frozen=True):
 
 
 def export_scenario(scenario: Scenario, cluster: str, progress: ProgressReporter) -> ExportResult:
-    """Returns the scenario for a cluster of the type "local" or "docker".
+    """Converts a failing simulated scenario for a real cluster. `cluster` is "local" or "docker".
+
+    Returns the converted scenario, and how often it fails in simulations that imitate that cluster.
 
     Raises:
         UsageError: The scenario does not fail in the simulator, so there is no failure to reproduce.
@@ -121,10 +123,10 @@ def make_simulation_resemble_real_cluster(scenario: Scenario, cluster: str, faul
 def _choose_best_triggers(
     scenario: Scenario, variants_per_fault: list[list[Fault]], failure: Failure, progress: ProgressReporter
 ) -> tuple[Scenario, FailureRate]:
-    """Picks the start and end of each fault so that the failure is reproduced as often as possible.
+    """Returns the scenario with the fault timings that reproduce the failure best, and its failure rate.
 
-    The search is greedy: it changes one fault at a time, and keeps the change if more simulations fail. In a tie, the
-    first guess stays.
+    `variants_per_fault` lists the possible timings of each fault. The search starts with the first timing of every
+    fault. It then changes one fault at a time, and keeps a change only if more simulations fail.
     """
     best = replace_scenario_fields(scenario, faults=tuple(variants[0] for variants in variants_per_fault))
     best_rate = measure_failure_rate(best, failure)

@@ -44,7 +44,10 @@ FAULT_EVENT_KIND = "fault"
 
 
 class SummaryEvent(msgspec.Struct, frozen=True):
-    """Describes one event as subject, verb and details, so that events with the same verb can share a phrase."""
+    """Describes one event for the failure summary, split into a subject, a verb and details.
+
+    The split lets the summary merge events that have the same verb into one phrase.
+    """
 
     at_ns: int
     rank: int

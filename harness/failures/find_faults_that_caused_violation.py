@@ -66,9 +66,9 @@ def rank_suspect_faults(scenario: Scenario, run: RunFiles) -> list[Fault]:
             continue
         end_ns = scenario.plan.faults_end_ns if span.end_ns is None else span.end_ns
         if is_scripted_fault(fault):
-            # A multi-step fault waits for the cluster between its steps, so it drags on once the cluster is broken. Cut
-            # its duration off at the violation, so that scenarios built from it stay short. The fault still runs all of
-            # its steps, because a run always waits for it to finish.
+            # A multi-step fault waits for the cluster between its steps, so it lasts very long once the cluster is
+            # broken. Treat the violation as its planned end, so that scenarios built from this fault stay short. No
+            # step is lost, because a run waits for the fault to finish even after its planned end.
             end_ns = min(end_ns, max(violation_end_ns, span.start_ns + 1))
         targets = fault.targets
         if any(target == "actor" or target.startswith("$") for target in targets):
@@ -104,8 +104,7 @@ def build_short_scenario(
 ) -> Scenario:
     """Returns a short copy of the scenario that contains only `faults`, with the first one at `first_fault_ns`.
 
-    The faults keep their spacing. To save time, long idle periods are cut next to faults with several steps, such as
-    `crash`.
+    The faults keep their spacing, except that long gaps before and after a multi-step fault are shortened.
 
     `violation_ns` is the time of the violation in the original run. The copy runs long enough to reach that violation.
     """
@@ -117,8 +116,8 @@ def build_short_scenario(
     faults_end_ns = moved_end_ns + extra_run_time_for_slow_faults_ns(moved_faults)
 
     load_end_ns = faults_end_ns
-    # The violation may have come a few seconds after the last fault. So keep the clients running equally long in the
-    # new scenario. This is not needed if the final reads found the violation, because every run ends with them.
+    # If the violation came a few seconds after the last fault, keep the clients running for those extra seconds too.
+    # This is not needed if the final reads found the violation, because every run ends with them.
     if violation_ns < scenario.plan.end_ns:
         expected_violation_ns = violation_ns - (original_end_ns - moved_end_ns)
         latest_violation_ns = faults_end_ns + round(MAX_VIOLATION_DELAY_NS * max(1.0, scenario.plan.time_scale))
@@ -140,8 +139,7 @@ def build_short_scenario(
 def _name_fault_in_plan(fault: Fault, plan: Plan) -> str:
     """Returns the fault's name as in `--faults`: for example `kill`, or `kill:db:one` to kill one `db` node.
 
-    A run that has tested too little adds more faults with this name. The long form makes them hit the same group of
-    nodes.
+    If a run is extended, its extra faults are generated from this name. Including `db` makes them hit `db` nodes too.
     """
     variant = str(fault.parameters.get(VARIANT_PARAMETER, ""))
     return f"{fault.family}:{variant}" if plan.roles and ":" in variant else fault.family

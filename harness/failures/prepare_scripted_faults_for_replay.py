@@ -34,7 +34,7 @@ from splitbrain.harness.faults.trigger_store_maintenance import MAINTENANCE
 from splitbrain.harness.faults.triggers import drop_references_to_removed_faults
 from splitbrain.harness.util.units import SECOND
 
-# In a replay, scripted faults may take this much longer than in the original run. 0.5 means 50 % longer.
+# In a replay, faults with several steps may take this much longer than in the original run. 0.5 means 50 % longer.
 SLOWDOWN_ALLOWANCE = 0.5
 LOAD_AFTER_FAULTS_NS = 2 * SECOND
 SINGLE_CRASH_PARAMETERS: dict[str, Any] = {"again": [], "promote": False, "restart_again": False, "survives": 0}
@@ -51,14 +51,14 @@ def has_scripted_faults(scenario: Scenario) -> bool:
 
 
 def adapt_scripted_faults_for_replay(scenario: Scenario, reached_fault_ids: Collection[str]) -> Scenario:
-    """Prepares a scenario with scripted (multi-step) faults for a replay.
+    """Returns a copy of a scenario with multi-step faults, adapted for a replay in two ways.
 
-    Faults that never started in the original run are dropped. A faster replay might get far enough to start them, and
-    would then test something that the original run did not.
+    First, faults that never started in the original run are dropped. A faster replay might get far enough to start
+    them, and would then test something that the original run did not.
 
-    The clients generate new operations instead of replaying the recorded ones. The recording has gaps wherever the
-    original cluster was down. Outages come at other times in a replay, so those gaps would leave a working cluster
-    idle.
+    Second, the clients generate new operations. The recorded operations are unsuitable, because they pause wherever the
+    original cluster was down. In a replay the outages come at other times, so the clients would pause while the cluster
+    works.
     """
     plan = scenario.plan
     baseline_end_ns = scenario.periods[0] or plan.baseline_ns
@@ -70,8 +70,8 @@ def adapt_scripted_faults_for_replay(scenario: Scenario, reached_fault_ids: Coll
     # End the replay shortly after its faults. The original run's duration is not reused, because that run may have
     # spent a long time waiting for a node that could not start.
     plan = replace(plan, seconds=round((faults_end_ns + LOAD_AFTER_FAULTS_NS) / SECOND, 1))
-    # The values are (start of the faults, actual end, planned end). A planned end is normally recorded only for a run
-    # that was extended with extra faults. Setting it here keeps the replay from being extended.
+    # `periods` is (start of the faults, actual end, planned end). Normally only an extended run has a planned end, and
+    # the harness never extends such a run again. So setting a planned end keeps the replay from being extended.
     periods = baseline_end_ns, faults_end_ns, faults_end_ns
     return replace(scenario, plan=plan, faults=faults, operations=None, periods=periods)
 
@@ -91,10 +91,10 @@ def extra_run_time_for_slow_faults_ns(faults: Sequence[Fault]) -> int:
 
 
 def close_gaps_between_faults(faults: Sequence[Fault], max_gap_ns: int) -> list[Fault]:
-    """Moves faults earlier to cut idle time next to faults with several steps, such as `crash`.
+    """Returns the faults, moved earlier so that less time passes between them.
 
-    At most `max_gap_ns` of idle time remains before and after such a fault. All faults must have fixed times, and be
-    sorted by their start.
+    Only the gaps before and after a multi-step fault, such as `crash`, are shortened, to at most `max_gap_ns`. All
+    faults must have fixed times, and be sorted by their start.
     """
     moved_faults: list[Fault] = []
     shift_ns = 0
@@ -124,8 +124,8 @@ def generate_simpler_crash_faults(fault: Fault) -> Iterator[Fault]:
     if fault.family != CRASH.name:
         return
     first_crash_only = _override_active_parameters(fault, SINGLE_CRASH_PARAMETERS)
-    # The fault's first crash is described by top-level parameters such as `point`. Remove those, so that they do not
-    # leak into a copy of the fault that keeps only the second or third crash.
+    # Top-level parameters such as `point` describe the fault's first crash. Remove them, because the copies that are
+    # built next keep only a later crash.
     shared_parameters = {
         name: value for name, value in first_crash_only.parameters.items() if name not in Crash.__struct_fields__
     }

@@ -24,9 +24,11 @@ from splitbrain.harness.util.units import MILLISECOND
 
 MAX_TRIGGER_DELAY_NS = 50 * MILLISECOND
 PORTABLE_NODE_EVENTS = frozenset({"leader-elected", "vote-granted", "started", "resigned", "cut"})
-# A fault that waits for one of these events gets a new trigger. The number of these events differs between clusters,
-# because it depends on batching and on when clients open their sessions. On local clusters, "the 10th commit" never
-# occurred in measurements, but "the 2nd leader" did in every run.
+# A fault that waits for one of these events is tied to something else when it is exported to a real cluster. These
+# events are unreliable, because their count depends on batching and on when clients open their sessions.
+#
+# In measurements on local clusters, a fault that waited for "the 10th commit" never started. A fault that waited for
+# "the 2nd leader" started in every run.
 BATCH_DEPENDENT_EVENTS = frozenset({"appended", "committed", "durable"})
 
 
@@ -53,8 +55,8 @@ def generate_trigger_variants(fault: Fault, simulation: TracedSimulation) -> Ite
 
     The most promising copy comes first, and copies that start at a fixed time come last.
 
-    If the fault is already tied to an event that occurs alike on real nodes, all copies keep that event. A fault that
-    never started in the simulation is yielded unchanged.
+    If the fault already waits for an event that also suits real nodes, such as an election, all copies keep that event.
+    A fault that never started in the simulation is yielded unchanged.
     """
     observed = _observe_fault(fault, simulation)
     if observed is None:
@@ -88,8 +90,9 @@ def _generate_starts_with_targets(
     targets = _replace_actor_target(fault, observed, simulation)
     if triggers := _find_node_event_triggers(observed.start_ns, observed.nodes, simulation):
         if targets and set(targets) <= {triggers.on_that_node.node, "leader"}:
-            # The fault hit the node whose event started it, for example the winner of an election. In another run, a
-            # different node may win. The special target "actor" makes the fault follow that node.
+            # The event and the fault involve the same node. For example, n2 wins an election and is then killed. In
+            # another run, n3 may win instead. So use the special target "actor", which means whichever node had the
+            # event.
             yield triggers.on_any_node, ("actor",)
         yield triggers.on_that_node, targets
     for trigger in _generate_operation_triggers(observed.start_ns, simulation):
@@ -108,12 +111,12 @@ def _generate_end_triggers(fault: Fault, observed: _ObservedFault, simulation: T
 
 
 def _replace_actor_target(fault: Fault, observed: _ObservedFault, simulation: TracedSimulation) -> tuple[str, ...]:
-    """Returns the fault's targets, with the special target "actor" replaced by a fixed one.
+    """Returns the fault's targets without the special target "actor".
 
-    "actor" means the node whose event started the fault. The caller is about to tie the fault to another event, which
-    could change that node.
+    "actor" means the node whose event started the fault. The caller is about to tie the fault to another event, so
+    "actor" could come to mean the wrong node.
 
-    The replacement is "leader" if the fault hit the leader, and otherwise the names of the affected nodes.
+    If the fault uses "actor", the result is "leader" if the fault hit the leader, and otherwise the affected nodes.
     """
     if "actor" not in fault.targets:
         return fault.targets
@@ -137,7 +140,7 @@ def _find_node_event_triggers(
     # Leave out the first election. It happens before the run starts, so it is not counted when a fault waits for "the
     # n-th election".
     events = [event for event in simulation.events if 0 < event["t"] <= time_ns]
-    # Use only events on the nodes that the fault hits, because those events are in the fault's causal past.
+    # Tie the fault only to an event on a node that the fault hits, because such an event causally precedes the fault.
     usable_indexes = [
         index
         for index, event in enumerate(events)
@@ -157,10 +160,10 @@ def _find_node_event_triggers(
 
 
 def _generate_operation_triggers(time_ns: int, simulation: TracedSimulation) -> Iterator[Trigger]:
-    """Expresses `time_ns` as a delay after a client operation, such as "2 ms after the 7th invocation".
+    """Yields triggers that express `time_ns` as a delay after an operation, such as "2 ms after the 7th invocation".
 
-    Two events are tried: the last invocation before `time_ns`, and the last successful response before it. An event is
-    skipped if the delay would exceed `MAX_TRIGGER_DELAY_NS`.
+    One trigger refers to the last invocation before `time_ns`, and one to the last successful response. A trigger is
+    left out if its delay would exceed `MAX_TRIGGER_DELAY_NS`.
     """
     for history_type, trigger_kind in TRIGGER_KIND_BY_HISTORY_TYPE.items():
         times_ns = [event["t"] for event in simulation.run.history if event["type"] == history_type]

@@ -250,10 +250,10 @@ def format_command_to_repeat_run(plan: Plan, run_folder: Path, original_command:
 
 
 def _collect_failures(result: RunResult) -> list[Failure]:
-    """Returns the failures of a run, for comparison with the expected failure.
+    """Returns the failures of a replay, for comparison with the failure of the original run.
 
-    An error that made a node exit is listed twice: as an exit, and as a logged error. The same bug can show up in
-    either form, so the list must match whichever form is expected.
+    An error that made a node exit is listed both as an exit and as a logged error. The original run may have shown the
+    same bug in either form.
     """
     error_signatures = filter(None, map(node_error_signature, result.findings))
     return [*extract_failures(result.findings), *(Failure(Check.LOG, signature) for signature in error_signatures)]

@@ -44,7 +44,10 @@ class NamedFaultEntry(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def load_fault_schedule_into_plan(plan: Plan, path: str) -> Plan:
-    """Returns the plan with the faults of a schedule file or run folder instead of random ones. Raises `UsageError`."""
+    """Returns a copy of the plan that takes its faults from `path`, which is a schedule file or a run folder.
+
+    Raises `UsageError` if the schedule is invalid, or needs a larger cluster.
+    """
     file = Path(path, "schedule.json") if Path(path).is_dir() else Path(path)
     entries = _read_entries(file, path)
     if any(map(_may_depend_on_roles, entries)):

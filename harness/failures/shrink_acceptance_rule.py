@@ -19,16 +19,18 @@ class AcceptanceRule:
 
     def __init__(self, required_rates: Sequence[FailureRate], salt_order: Sequence[int] = ()) -> None:
         self._required_rates = required_rates
-        # `salt_order` lists the seeds in the order in which to try them. Trying likely failures first saves
-        # simulations. For a rate such as "7 of 12", the first 12 seeds may be reordered only among themselves, so that
-        # the order cannot change the decision.
+        # `salt_order` lists the random seeds in the order in which to try them. Trying likely failures first saves
+        # simulations.
+        #
+        # The order must not affect whether a scenario is accepted. So if 7 of the first 12 runs must fail, seeds 1 to
+        # 12 must still come first, in any order.
         self._salt_order = salt_order or range(1, max((rate.tried for rate in required_rates), default=0) + 1)
         self._failure_count = 0
         self.run_count = 0
         self.first_failing_salt: int | None = None
 
     def next_salts(self) -> Sequence[int]:
-        """Returns the timing seeds to simulate next. An empty result means that the decision is made.
+        """Returns the random seeds to simulate next, or none once the scenario is known to be accepted or rejected.
 
         It returns as few seeds as could possibly be enough. For example, if 7 failures are required and 5 have been
         seen, it returns 2 seeds.
@@ -54,7 +56,7 @@ class AcceptanceRule:
     def is_accepted(self) -> bool:
         """Returns whether the scenario has failed often enough. Call this only after all simulations are done.
 
-        Suppose that 7 of the first 12 runs must fail, and 20 of the first 36. Checking for 20 failures is then enough,
-        because simulating stops early if fewer than 7 of the first 12 can fail.
+        Only the largest required number of failures is checked. If a scenario misses a smaller requirement,
+        `next_salts` stops the simulations, so the scenario never reaches the largest number either.
         """
         return self._failure_count >= max((rate.failed for rate in self._required_rates), default=0)

@@ -157,7 +157,7 @@ def generate_scenarios_with_merged_clients(scenario: Scenario) -> Iterator[Scena
 def generate_scenarios_with_fewer_nodes(scenario: Scenario) -> Iterator[Scenario]:
     """Yields copies of the scenario with fewer nodes, smallest cluster first.
 
-    Every single node is tried for removal. For removing several nodes at once, only some combinations are tried.
+    The copies cover all ways to remove one node, but only some ways to remove several nodes.
     """
     node_ids = scenario.plan.node_ids
     for size in range(1, len(node_ids)):
@@ -264,8 +264,8 @@ def _replace_in_conditions_section(section: str, changes: dict[str, Any], scenar
 def propose_edits_to_simplify_faults(scenario: Scenario) -> list[ScenarioEdit]:
     """Returns edits that each simplify one aspect of one fault, such as its targets or an optional parameter."""
     fault_edits: list[FaultEdit] = [
-        # Some faults give up if the event that starts them comes too late. `within=0` removes that deadline, which
-        # makes the fault simpler.
+        # A fault may have a deadline for the event that starts it, and is skipped if the event comes later. `within=0`
+        # removes that deadline.
         partial(_replace_in_start_trigger, within=0),
         _sort_node_order,
         _replace_power_cut_with_kill,
@@ -408,8 +408,8 @@ def _round_fault_time(field: str, step_ns: int, fault: Fault) -> Fault:
     time = getattr(fault, field)
     if isinstance(time, Trigger):
         delay_ns = _round_to_multiple(time.after, step_ns)
-        # Never round the delay down to zero. For example, a fault that lasts from an election until 3 ms after that
-        # election would then have no duration.
+        # Keep the fault unchanged if the delay after the event would be rounded to zero. Otherwise a fault that lasts
+        # from an election until 3 ms after that election would have no duration left.
         if not delay_ns:
             return fault
         rounded = replace(fault, **{field: replace(time, after=delay_ns)})

@@ -82,8 +82,8 @@ MEASUREMENT_RUNS = 8
 MEASUREMENT_BUDGET_SHARE = 0.3
 MIN_MEASURED_FAILURE_SHARE = 0.5
 MAX_REPRODUCTION_ATTEMPTS = 8
-# A trial run is repeated if it ends in an infrastructure error, or stops early at an unrelated violation. This is the
-# maximum number of attempts.
+# A smaller scenario gets at most this many attempts to produce one usable run. A run is unusable if it ends in an
+# infrastructure error, or stops early at a different violation than the one being reproduced.
 MAX_ATTEMPTS_PER_RUN = 3
 MAX_FAULTS_IN_SUMMARY = 6
 # This folder name is short, because a Unix socket in a node's data folder may have a path of at most 107 characters.
@@ -173,9 +173,9 @@ def find_or_reproduce_failed_run(source: ReplaySource, results_folder: Path, pro
 def _is_same_violation(expected: Finding, actual: Finding) -> bool:
     """Returns whether two violations probably come from the same bug.
 
-    Both must break the same rule. For stale reads, it also matters which kind of node served the read (`part`). The
-    kinds must be equal, or the expected kind must explain the actual one. For example, if followers serve stale reads,
-    deposed leaders will too.
+    Both must break the same rule. Stale reads must also come from the same kind of node, such as a follower, if that is
+    known. The exceptions are in `EXPLAINED_ROLES`. For example, a bug that lets followers serve stale reads can also
+    affect deposed leaders.
     """
     if error_signature := node_error_signature(expected):
         return node_error_signature(actual) == error_signature
@@ -217,14 +217,14 @@ class _RealShrinker:
         evidence = [span.phase_evidence(FaultPhase.INSTALLED) for span in run.faults]
         self._maintenance_actions = list(dict.fromkeys(name for item in evidence for name in item.get("actions", ())))
         self._accepted: list[_FailingCandidate] = []
-        # This is the smaller scenario with the highest estimated failure rate. It is the result if none fails often
-        # enough.
+        # Shrinking accepts only scenarios that fail often. If it accepts none, it returns this fallback: the scenario
+        # with the highest estimated failure rate.
         self._fallback = _FailingCandidate(scenario, failed_run)
         self._fallback_rate = 0.0
         self._tried_digests: set[bytes] = set()
         self._overhead_seconds = ESTIMATED_OVERHEAD_SECONDS
-        # To save time, a run normally stops at its first violation. The exception is lost data (severity 0), because
-        # only the reads at the very end of a run can prove such a loss.
+        # To save time, a run normally stops at its first violation. But if the original violation was lost data, which
+        # has severity 0, runs continue to their end. Only the reads at the very end can prove such a loss.
         self._stops_at_violation = self._violation.check != Check.HISTORY or rules.severity(self._violation.rule) > 0
 
     def run_all_passes(self) -> None:
@@ -255,7 +255,7 @@ class _RealShrinker:
         )
 
     def fall_back_to_best_rejected_candidate(self) -> None:
-        """If no smaller scenario has failed often enough, settles for the one with the highest failure rate."""
+        """If every smaller scenario failed too rarely, keeps the one with the highest estimated failure rate."""
         if not self._accepted and self._fallback_rate:
             self.best, self.last_failed_run = self._fallback
 
@@ -320,10 +320,10 @@ class _RealShrinker:
     def _candidates_with_file_damage(self) -> Iterator[Scenario]:
         """Yields scenarios that each keep one file corruption from the failed run.
 
-        The corruption is tried alone first. It may show only much later, so it is then tried together with the other
-        fault that was nearest to the violation.
+        Each corruption is tried alone first. But its damage may stay hidden until a later fault. So each is then tried
+        together with the most suspicious fault of another type.
 
-        The fault times and the load stay as in the failed run, so that the file grows to the same size.
+        The fault times and the load stay as in the failed run, so that the corrupted file grows to the same size.
         """
         damage_faults = [fault for fault in self._suspects if fault.family == BIT_ROT.name]
         other_faults = [fault for fault in self._suspects if fault.family != BIT_ROT.name]

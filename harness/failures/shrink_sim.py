@@ -47,17 +47,18 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.text import format_count
 
-# A smaller scenario must fail as often as the original when its random timing varies. It is first simulated with 12
-# random seeds, which is a cheap filter, and then with 36, so that it does not pass by luck.
+# A smaller scenario must fail as often as the original when its random timing varies. It is simulated with 12 random
+# seeds first, to reject most scenarios cheaply. The test then grows to 36 seeds, so that no scenario is accepted by
+# luck.
 #
-# For example, one scenario failed in 25 % of its runs. After shrinking with only 12 seeds, it failed in 6 %. After
-# shrinking with 36 seeds, it still failed in 25 %.
+# 12 seeds alone are too few. In one measurement, shrinking with 12 seeds lowered the failure rate from 25 % to 6 %.
+# With 36 seeds, the rate stayed at 25 %.
 SALT_COUNTS = (12, 36)
 ACCEPTANCE_SALTS = range(1, max(SALT_COUNTS) + 1)
 # These random seeds measure how often the final scenario fails. Shrinking never uses them, so the rate is unbiased.
 HELD_OUT_SALTS = range(1001, 1051)
-# The result of shrinking is reported as "fragile" if it reproduces the failure with less than this share of the timing
-# seeds.
+# A minimized scenario is simulated with many random seeds. It is reported as "fragile" if less than this fraction of
+# those runs reproduce the failure.
 FRAGILE_BELOW_SHARE = 0.25
 
 # Each worker process gets this many scenarios queued in advance, so that it is never idle.
@@ -236,8 +237,8 @@ class _PendingCandidate(NamedTuple):
     position: int
     scenario: Scenario
     digest: bytes
-    # This future says whether the scenario fails with its current random seed. It is None if the same scenario was
-    # evaluated before, and so was not simulated again.
+    # This future yields True if the scenario fails with the random seed stored in it. There is no future if the same
+    # scenario was evaluated before.
     own_salt_result: Future[bool] | None
 
 
@@ -268,8 +269,8 @@ class _SimulatedShrinker:
         status = "measuring how often it fails with other delays and disks"
         results = self._simulate_salts(self.best, ACCEPTANCE_SALTS, status)
         self.required_rates = tuple(FailureRate(sum(results[:count]), count) for count in SALT_COUNTS)
-        # To save simulations, start with the seeds that made the original scenario fail. Sort within two groups, seeds
-        # 1 to 12 and the rest, because a smaller scenario must first pass a test on exactly seeds 1 to 12.
+        # To save simulations, start with the seeds that made the original scenario fail. But keep seeds 1 to 12 ahead
+        # of the rest, because the first check compares how often the two scenarios fail with exactly those seeds.
         self._salt_order = sorted(ACCEPTANCE_SALTS, key=lambda salt: (salt > SALT_COUNTS[0], not results[salt - 1]))
         self._accept_first_candidate([prune_unused_scenario_data(self.best)])
         self._run_removal_passes()
@@ -291,7 +292,7 @@ class _SimulatedShrinker:
         self._minimize_items(shrink_passes.planned_operations(self.best), shrink_passes.restrict_scenario_to_operations)
 
     def _run_removal_and_simplification_passes(self) -> None:
-        """Removes as much as possible, and then simplifies the remaining environment, faults and operations."""
+        """Removes all that the failure does not need from the scenario, and then simplifies what remains."""
         self._repeat_until_unchanged(self._run_removal_passes)
         self._apply_acceptable_edits(shrink_passes.propose_edits_to_reset_environment(self.best))
         self._apply_acceptable_edits(shrink_passes.propose_edits_to_simplify_faults(self.best))

@@ -52,9 +52,9 @@ MAX_SEED = 2**31
 
 
 def can_damage_any_file(fault: Fault) -> bool:
-    """Returns whether a `rot` fault chooses among all of the node's files.
+    """Returns whether a file corruption fault may choose among all of the node's files.
 
-    Returns False for a bit flip from an older schedule. That has no parameter `file`, and always hits the largest file.
+    Bit flips in older schedules may not. They lack the parameter `file`, and always hit the largest file.
     """
     return "file" in fault.parameters or fault.kind in REAL_ONLY_KINDS
 
@@ -156,8 +156,8 @@ BIT_ROT = FaultType(
     real=RealImplementation(_run_real_bit_rot, can_target=lambda node: not node.is_down),
     simulated=SimulatedImplementation(_inject_simulated_bit_rot, _heal_simulated_bit_rot),
     schedule_policy=SchedulePolicy(
-        # In the simulator, a damaged node stays down for good, so a run may have only one `rot` fault. The gap between
-        # two faults is therefore a whole day, which is longer than a run.
+        # A run may have only one file corruption in the simulator, where a damaged node never comes back. To ensure
+        # that, the gap between two of these faults is a whole day, which is longer than a run.
         FaultTimeRanges(
             duration_seconds=(2.0, 3.0),
             gap_seconds=(86_400, 86_400),

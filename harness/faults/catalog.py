@@ -136,13 +136,13 @@ def all_variants_of(fault_type: str) -> tuple[str, ...]:
 
 
 def get_scheduling_rules(fault_type: str, fault_names: Iterable[str]) -> SchedulePolicy:
-    """Returns the rules for scheduling a fault type, limited to the variants that the user has named in `--faults`."""
+    """Returns the rules for scheduling a fault type. They include only the subtypes that `--faults` selects."""
     policy = FAULT_TYPES[fault_type].schedule_policy
     assert policy is not None, f"{fault_type} faults cannot be scheduled"
     requested = [name.partition(":")[2] for name in fault_names if parse_fault_type_from_name(name) == fault_type]
     if not requested or "" in requested:
-        # The user named only the type, such as `kill`, which selects all of its default subtypes. If the user also
-        # named subtypes that are off by default, those are added and run first.
+        # A plain name such as `kill` selects all default subtypes. The user may list further subtypes beside it that
+        # are off by default. Add those, and run them first.
         opted_in = tuple(variant for variant in policy.opt_in_variants if variant in requested)
         return msgspec.structs.replace(
             policy, variants=(*opted_in, *policy.variants), opening_variants=(*opted_in, *policy.opening_variants)
@@ -156,8 +156,8 @@ def get_scheduling_rules(fault_type: str, fault_names: Iterable[str]) -> Schedul
 def any_fault_needs_fsync_interception(fault_types: Collection[str]) -> bool:
     """Returns whether any of the fault types needs the nodes' fsync calls to be intercepted from their first start."""
     if COMPOUND.name in fault_types:
-        # Compound faults are a special case, because only some of them need fsync interception. Setting
-        # `needs_sync_tracking` would forbid all of them on machines that cannot intercept.
+        # Multi-step faults are handled here instead of through `needs_sync_tracking`. Only some of them intercept
+        # fsync, but that flag would forbid all of them on machines that cannot intercept.
         return True
     implementations = [FAULT_TYPES[name].real for name in fault_types]
     return any(real and real.needs_sync_tracking for real in implementations)
@@ -169,7 +169,7 @@ def list_links_affected_by_fault(
     """Returns the sorted directed links that a fault affects, or an empty list if it is not a network fault.
 
     Some faults, such as `isolate-leader`, depend on the current or the previous leader. Pass "" if that leader is
-    unknown. The first suitable node of the fault's shuffled node list then takes its place.
+    unknown. Another node is then used instead, taken from the fault's parameter `order`.
     """
     order = [node for node in fault.parameters["order"] if node in node_ids]
     select_edges = FAULT_TYPES[fault.family].select_edges
@@ -182,8 +182,7 @@ def describe_fault(fault: Fault, *, has_leader: bool = True, leader_substitute: 
     """Describes a fault in a few words, for progress lines and the report's timeline.
 
     A fault that targets the leader hits another node if there is no running leader. Pass that node as
-    `leader_substitute`. For a leaderless store, the argument defaults to the first node of the fault's shuffled node
-    list.
+    `leader_substitute`. For a leaderless store, the default is the first node in the fault's parameter `order`.
     """
     if leader_substitute is None and not has_leader:
         leader_substitute = next(iter(fault.parameters.get("order", ())), None)

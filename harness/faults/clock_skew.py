@@ -99,8 +99,8 @@ class _RealClockSkew:
         self.node_by_skewed_pid: dict[int, ClusterNode] = {}
         self._lifecycle = lifecycle
         self._nodes = nodes
-        # The skew is multiplied by this sign, which only a `strobe` fault changes. That fault alternates between a skew
-        # of +100 % (double speed) and -100 % (a frozen clock).
+        # The change in clock speed is multiplied by this sign. Only a `strobe` fault flips the sign, to alternate
+        # between +100 % (double speed) and -100 % (a frozen clock).
         self._direction = 1
 
     def skew_new_processes(self) -> bool:

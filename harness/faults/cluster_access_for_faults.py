@@ -38,7 +38,8 @@ class FaultContext(msgspec.Struct, frozen=True):
     get_program: Callable[[str, str], NodeProgram]
     # This function returns how many updates the store has acknowledged to clients so far.
     acknowledged_updates: Callable[[], int] = lambda: 0
-    # This function returns the send time (`time.monotonic()`) of the newest acknowledged update that has changed data.
+    # This function returns when the newest successful update was sent, as a `time.monotonic()` value. Updates that
+    # changed no data do not count.
     newest_update_sent_at: Callable[[], float] = lambda: 0.0
     # `is_under_load` returns whether the clients are still sending updates.
     is_under_load: Callable[[], bool] = lambda: True
@@ -65,7 +66,7 @@ class FaultContext(msgspec.Struct, frozen=True):
         return self.optional_disks
 
     def restrict_to_role(self, role: str, nodes: Collection[str]) -> FaultContext:
-        """Returns a copy of this context that contains only the given nodes, and uses the admin client of `role`."""
+        """Returns a copy that lets a fault see only `nodes`, and sends admin requests to the node group `role`."""
         return msgspec.structs.replace(
             self,
             nodes={name: node for name, node in self.nodes.items() if name in nodes},
@@ -82,7 +83,8 @@ class FaultContext(msgspec.Struct, frozen=True):
         if port == NO_PORT:
             return not self.nodes[node].is_down and self.nodes[node].runtime.exit_status() is None
         if partitions := self.optional_partitions:
-            # The probe connects from the address of this node's clients, because faults never block that path.
+            # Connect from the address of this node's own clients, because faults never cut a node off from those
+            # clients.
             return partitions.network.can_connect(partitions.client_addresses[node], address, port) is True
         if ":" not in address:
             address = f"{address}:{port}"

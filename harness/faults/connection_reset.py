@@ -63,7 +63,7 @@ def _run_real_reset(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fault
         return {"listening": serving}
 
     def probe_other_nodes_if_targets_down() -> Evidence | None:
-        """Confirms the recovery when all target nodes are down, by checking that the other nodes accept connections."""
+        """Checks that the other nodes accept connections, if the nodes whose connections were reset are all down."""
         if any(ctx.nodes[name].is_serving for name in targets.nodes):
             return None
         return probe_nodes_listening(ctx.nodes)

@@ -59,8 +59,8 @@ from splitbrain.harness.faults.power_cut import (
 from splitbrain.harness.faults.prepare_node_for_crash import CrashScript, list_node_states_to_crash_in
 from splitbrain.harness.faults.validate_crash_parameters import validate_crash_parameters
 
-# Each kind of crash is used only if the user allows these fault types. For example, `crash:error` fails a disk call and
-# then drops unsynced writes, so it needs `disk` and `power`.
+# This maps each kind of crash to the fault types that the user must allow for it. For example, `crash:error` fails a
+# disk call and then drops unsynced writes, so it needs `disk` and `power`.
 REQUIRED_TYPES_BY_KIND = {"kill": {"kill"}, "power": {"power"}, "stall": {"stall"}, "error": {"disk", "power"}}
 # Crash kinds are drawn from this list. Out of 15 crashes, 9 are kills, 4 are power cuts, 1 is an I/O error and 1 is a
 # stall.
@@ -100,8 +100,8 @@ def _run_real_crash(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fault
     series = CrashSeries(lifecycle, ctx, script)
     victim = script.victim
     lifecycle.resolved["nodes"] = [victim.name]
-    # Save for replays what the node will be doing when it crashes, such as catching up. Save this now, because merely
-    # setting up that situation may expose a bug.
+    # A replay needs to know the situation of the crash, such as "while catching up". Save it before the crash, because
+    # the steps that set up the situation may already make the run fail.
     lifecycle.resolved["parameters"] = {"phase": choice.phase.value}
     if "point" not in fault.parameters:
         # Record 0 crashes until one really happens. A replay must not crash the node if this run never did.
@@ -139,10 +139,10 @@ def _disarm_traps_and_start_nodes(lifecycle: FaultLifecycle, ctx: FaultContext, 
 
 
 def _report_effect_without_crash(lifecycle: FaultLifecycle, script: CrashScript) -> None:
-    """Reports the fault as effective, even though the planned crash never happened.
+    """Reports that the fault took effect, even though the planned crash never happened.
 
-    The preparation has restarted the node or run a maintenance action such as a compaction. That alone may expose a
-    bug, so a replay must repeat it.
+    To set up the crash, the fault has already restarted the node or run an action such as a compaction. That alone may
+    expose a bug. The report is needed so that a replay repeats those steps.
     """
     if script.phase not in RESTART_PHASES:
         lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=TRAP_MECHANISM)
@@ -178,8 +178,8 @@ def _choose_phase_and_points(lifecycle: FaultLifecycle, ctx: FaultContext) -> Cr
     if "phase" in parameters:
         phases = [phase for phase in phases if phase == parameters["phase"]]
     elif _uses_write_points(fault) and len(ctx.nodes) > 1:
-        # To intercept writes, the node must first be restarted with a new seccomp filter. A leader loses its leadership
-        # in that restart, so it cannot be crashed at a write while it leads.
+        # Do not plan to crash a leader at a write. Intercepting writes requires restarting the node with a new seccomp
+        # filter, and that restart would end its leadership.
         phases = [phase for phase in phases if phase is not NodePhase.LEADER]
     if not phases:
         return None
@@ -198,8 +198,8 @@ def _uses_write_points(fault: Fault) -> bool:
 def _prepare_victim(lifecycle: FaultLifecycle, ctx: FaultContext, script: CrashScript) -> None:
     """Gets the target node ready for its crash.
 
-    A node that is to crash during a restart is killed first. A running node that is to crash at a write is restarted,
-    so that its writes can be intercepted.
+    If the crash should happen during a restart, this kills the node. Otherwise, if the crash should happen at a write,
+    this restarts the node with its writes intercepted.
     """
     uses_write_points = _uses_write_points(lifecycle.fault)
     ctx.disks.intercept_writes(script.victim.name, enabled=uses_write_points)
@@ -232,7 +232,8 @@ def _sample_crash_variant(variant: str, rng: Random, _number: int) -> SampledFau
     parameters = {
         "survives": sample_seed_for_surviving_writes(rng),
         "promote": rng.random() < 0.5,
-        # Only the simulator uses `effects`. The node dies at its n-th action from now, such as sending a message.
+        # In the simulator, `effects=3` kills the node at its third action from now, such as sending a message. Real
+        # nodes ignore this parameter.
         "effects": rng.randint(1, 4),
         "crashes": rng.randint(1, MAX_CRASHES_PER_FAULT),
         "restart_again": rng.random() < 0.5,
@@ -249,7 +250,8 @@ def possible_crash_kinds(excluded_types: Collection[str]) -> list[str]:
     Faults that should be chosen more often appear several times in the list.
     """
     if CRASH.name in excluded_types or KILL.name in excluded_types:
-        # Every crash fault may kill nodes during its setup. So excluding `kill` excludes all crash faults too.
+        # Setting up a crash at a system call may involve ordinary kills. So a user who excludes `kill` gets no `crash`
+        # faults either.
         return []
     return [
         f"{CRASH.name}:{kind}"

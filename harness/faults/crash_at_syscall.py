@@ -57,13 +57,14 @@ ANY_POINT_TIMEOUT_SECONDS = 1.0
 # waiting this long for the system call at which to crash the node.
 BACKGROUND_MAINTENANCE_SECONDS = 0.5
 
-# A node that has caught up just repeats the same file system calls, such as log appends. So the harness polls a
-# restarted node's calls, and considers it caught up after this many polls that show only repeated calls.
+# After a node has caught up, it only repeats the same file system calls, such as log appends. So a restarted node
+# counts as caught up once this many polls have found only repeated calls.
 #
-# Counting calls instead of polls would end the wait too soon, because a starting node repeats calls in bursts.
+# The limit is on polls, not on calls. A starting node also repeats calls, in bursts that would soon reach a limit on
+# calls.
 STEADY_STATE_POLL_COUNT = 15
-# The harness waits at least this long for a lagging node to catch up. The node may look finished before that, while it
-# is really waiting for the leader's snapshot.
+# The harness waits at least this long for a lagging node to catch up. A shorter wait could mistake a node that is still
+# waiting for the leader's snapshot for one that has caught up.
 MIN_STEADY_SECONDS_BY_PHASE = {NodePhase.CATCH_UP: 1.0}
 # Catching up involves new kinds of file system calls, such as saving a snapshot. If a restarted node makes no new kind
 # of call for this long, it is assumed to have caught up.
@@ -86,7 +87,7 @@ def build_syscall_breakpoint_for_crash(
 
 
 def _observe_without_crashing(phase: NodePhase) -> CrashChoice:
-    """Returns a crash plan that never crashes the node, so that its file system calls are only recorded."""
+    """Returns a `CrashChoice` with no system calls to crash at, so that the node's calls are only recorded."""
     return CrashChoice(phase, {})
 
 
@@ -156,8 +157,8 @@ class CrashSeries:
             choice = self._choose_next_recovery_crash(phase)
             point, passed_points = self._run_phase_under_trap(choice, swap_majority=phase is NodePhase.QUORUM)
             method = choice.method_at(point) if point else None
-            # After a plain restart, record the expected system calls that never came. Do not record them for a node
-            # that had to catch up, because it may have been up to date already.
+            # Record the expected system calls that never came, but only after a plain restart. If the node was meant to
+            # catch up, missing calls prove nothing, because the node may not have been behind at all.
             missed_points = choice.wanted if point is None and phase is NodePhase.RESTART else ()
             attempt = CrashAttempt(
                 phase, method or self._methods[0], point, passed_points, missed_points, follow_up=True
@@ -178,7 +179,7 @@ class CrashSeries:
         self._ctx.crash_coverage.add_attempt(attempt)
 
     def _await_late_crash_point(self, choice: CrashChoice) -> str | None:
-        """Waits a little longer for a system call at which to crash the node, when none has come at the planned time.
+        """Gives the node extra time to reach one of the system calls that were chosen for its crash.
 
         Returns the call at which the node was stopped, or None after a timeout.
         """
@@ -190,8 +191,9 @@ class CrashSeries:
     def _choose_next_recovery_crash(self, phase: NodePhase) -> CrashChoice:
         """Chooses at which file system calls the node is crashed again while it recovers from the previous crash."""
         crash_count = len(self.crashes)
-        # A node that the cluster needs for a majority (`QUORUM`) is crashed only once. During further crashes, the
-        # previous leader could repair the node's data before any client has seen the damage.
+        # If the cluster needs this node for a majority (`QUORUM`), do not crash it again. The first crash may have
+        # damaged its data. During further crashes, the previous leader could repair that damage before any client has
+        # seen it.
         if phase is NodePhase.QUORUM or self._kind == "error" or not self._script.is_worth_continuing():
             return _observe_without_crashing(phase)
         if self._is_pinned:
@@ -229,10 +231,11 @@ class CrashSeries:
         return self._disks.close_trap(node), self._disks.trap_state(node).seen
 
     def _list_startup_points(self, phase: NodePhase) -> frozenset[str]:
-        """Returns the file system calls to ignore during startup, if the node should crash later while catching up.
+        """Returns the file system calls that must not trigger the crash while the node is still starting.
 
-        For example, a node may rewrite its log when it starts, and again when it installs a snapshot. The crash is
-        meant for the second rewrite, so the first must be ignored.
+        This matters only for a crash that is planned for later, while the node catches up. For example, a node may
+        rewrite its log when it starts, and again when it installs a snapshot. Only the second rewrite should trigger
+        the crash.
         """
         if phase is not NodePhase.CATCH_UP:
             return frozenset()
@@ -244,8 +247,8 @@ class CrashSeries:
     def _await_victim_caught_up(self, phase: NodePhase) -> None:
         """Waits until the restarted node seems to have caught up with the cluster.
 
-        The sign for that is that the node makes no new kinds of file system calls. The wait also ends if the node
-        exits, or reaches the call at which it is to crash.
+        Catching up involves new kinds of file system calls, such as saving a snapshot. So the wait ends when no new
+        kinds appear any more. It also ends if the node exits, or reaches the call that was chosen for its crash.
         """
         previous_state = TrapState(None, ())
         polls_with_repeats = 0
@@ -340,6 +343,6 @@ class CrashSeries:
         victim = self._victim
         lost = victim.call_while_down(partial(self._disks.cut_power, victim.name, self._parameters.get("survives", 0)))
         if self._kind == "power":
-            # The node may lose power again while it recovers, and each power cut must be prepared separately.
+            # The node may lose power again while it recovers. `cut_power` needs a new `prepare_power_cut` each time.
             self._disks.prepare_power_cut(victim.name)
         return lost

@@ -41,10 +41,10 @@ ANY_NODE = "one"
 MAX_SEED = 2**31
 # This timeout for each method of a custom fault is generous, because a method may have to start another program.
 METHOD_TIMEOUT_SECONDS = 20.0
-# The methods of a custom fault are retried for up to this long:
-# - `do` while it raises `NotDone`, but not past the planned end of the fault.
-# - `evidence` while it sees no effect of the fault.
-# - `undo` while it fails.
+# This is the time limit for retrying a method of a custom fault:
+# - `do` is retried if it raises `NotDone`, but never past the planned end of the fault.
+# - `evidence` is retried if it sees no effect of the fault.
+# - `undo` is retried if it fails.
 RETRY_TIMEOUT_SECONDS = 10.0
 RETRY_INTERVAL_NS = 100 * MILLISECOND
 
@@ -226,9 +226,10 @@ def make_custom_fault_type(name: str) -> FaultType:
 
 
 class FaultTypesByName(dict[str, FaultType]):
-    """Holds the built-in fault types. A lookup of any other name returns the custom fault type of that name.
+    """Holds the built-in fault types. Looking up any other name with `[]` returns a custom fault type of that name.
 
-    Iteration, `in` and `get` see only the built-in types, so the faults of one adapter never leak into another's runs.
+    Custom types are never stored in this dict, so iteration, `in` and `get` do not see them. That keeps one adapter's
+    custom faults out of the runs of other adapters.
     """
 
     def __missing__(self, name: str) -> FaultType:

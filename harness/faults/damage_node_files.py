@@ -79,7 +79,7 @@ def damage_node_files(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fau
 
 @contextlib.contextmanager
 def _lock_membership(lifecycle: FaultLifecycle, ctx: FaultContext) -> Iterator[None]:
-    """Keeps membership changes and other file damage from running during the `with` block.
+    """Holds a lock during the `with` block, so that no other fault changes the membership or damages a file.
 
     Damaging a node is safe only if the other nodes form a majority without it. Removing members could break that.
     """
@@ -140,9 +140,9 @@ class _DamageScript:
         return f"{self._node.name} has written data to {files} in its data folder"
 
     def _copy_running_node(self) -> DataFolderCopy:
-        """Copies the node's files, and then waits while the node keeps writing.
+        """Returns a copy of the node's files, after letting the node write for a while longer.
 
-        Blocks that change during the wait can later be reverted to their older content in the copy.
+        The copy supplies the old content for a fault that reverts one block of a file.
         """
         with self._node.suspend_temporarily():
             copy = DataFolderCopy(self._data_folder, self._copies_folder / "earlier")
@@ -153,8 +153,10 @@ class _DamageScript:
     def _choose_harmless_damage(self, earlier_copy: DataFolderCopy | None) -> ChosenDamage:
         """Chooses how to damage the killed node's files, such that a correct store loses no acknowledged update.
 
-        Some damage makes the node forget writes. Such damage is returned only after the other nodes have committed a
-        new update. A majority then has all earlier writes too.
+        If the damage would make the node forget writes, this first waits for the other nodes to commit a new update.
+        Logs have no gaps, so a majority then holds all earlier writes too.
+
+        Raises `DamageSkippedError` if no file is suitable, or if no safe damage is possible.
         """
         tries = self._ctx.crash_coverage.count_damaged_files(self._request.kind)
         chooser = DamageChooser(self._find_files(), tries, earlier_copy)
@@ -242,8 +244,9 @@ class _DamageScript:
         start_count = node.start_count
         if node.call_while_down(partial(self._undo_damage, damage)):
             repair = "the damage was undone"
-        # Restoring the backup makes the node forget all writes since the damage. So first wait until the other nodes
-        # commit a new update. Logs have no gaps, so a majority then has the earlier writes too.
+        # Fall back to the backup from before the damage. Restoring it makes the node forget all later writes, so those
+        # must be safe elsewhere. Wait until the other nodes commit a new update. Logs have no gaps, so a majority then
+        # has the earlier writes too.
         elif self._await_newer_update() and node.call_while_down(
             lambda: node.start_count == start_count and self._restore_backup()
         ):
@@ -273,7 +276,7 @@ def await_start_or_exit(lifecycle: FaultLifecycle, node: ClusterNode) -> None:
 def mark_files_durable(ctx: FaultContext, node: str) -> None:
     """Makes a change to a node's files durable, so that a later power cut does not undo it."""
     if ctx.optional_disks is not None:
-        # Ignore the error from a machine that cannot track syncs. Such a machine cannot simulate power cuts either, so
-        # nothing will undo the change.
+        # This call fails on a machine that cannot track syncs. That is harmless, because such a machine cannot simulate
+        # power cuts either.
         with contextlib.suppress(HostError):
             ctx.disks.start_tracking_syncs(node)

@@ -15,17 +15,17 @@ from __future__ import annotations
 from splitbrain.harness.util.units import SECOND
 
 MIN_AVAILABLE_TIME_SHARE = 1 / 3
-# New faults wait while throughput is below this fraction of the throughput without faults. To leave a margin, the
-# fraction is twice the minimum that a run needs in order to pass.
+# New faults wait while throughput is below this fraction of the throughput without faults. A run needs only half of
+# this throughput to pass, which leaves a safety margin.
 MIN_THROUGHPUT_SHARE = 0.2
 # For this long after the faults begin, each fault starts on time, even if the cluster is unavailable. So the first
 # faults can overlap as planned.
 INITIAL_GRACE_NS = 4 * SECOND
 # Fault schedules assume that the cluster is unavailable for about this long after a fault.
 EXPECTED_OUTAGE_NS = 2 * SECOND
-# A run needs a minimum average throughput to pass, and each long outage lowers the average. So a slow store must serve
-# enough updates in advance to make up for this many outages. One would be too few, because overlapping faults can cause
-# several elections in a row.
+# A run needs a minimum average throughput to pass. So new faults wait until a slow store has served enough updates to
+# stay above that minimum through this many long outages. Allowing for one outage would not do, because overlapping
+# faults can cause several elections in a row.
 RESERVE_OUTAGE_COUNT = 3
 # A pause between updates is an outage if it is this many times longer than usual, and exceeds `MIN_OUTAGE_NS`.
 # A fixed limit alone would not do, because long pauses between updates are normal at low request rates.

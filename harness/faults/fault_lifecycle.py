@@ -205,8 +205,8 @@ class FaultLifecycle:
     ) -> None:
         """Reports that the fault has ended, and polls `probe` until it shows that the cluster has recovered.
 
-        When the timeout expires, `fallback_probe` may accept weaker evidence. If it does not, the heal is reported as
-        unconfirmed, with the details that `describe_timeout` returns.
+        After a timeout, `fallback_probe` is tried once as a less strict check. If that check fails too, the recovery is
+        reported as unconfirmed, with the details that `describe_timeout` returns.
         """
         self.report_phase(FaultPhase.HEALED, **heal_evidence)
         timeout_seconds = RECOVERY_TIMEOUT_SECONDS * self.time_scale

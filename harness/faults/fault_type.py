@@ -85,7 +85,7 @@ class SchedulePolicy(msgspec.Struct, frozen=True):
     opening_variants: tuple[str, ...] = ("leader",)
     # This variant is used when a run needs a fault that affects the leader.
     leader_variant: str = "leader"
-    # These faults appear only in long runs, after each fault in `variants` has run once.
+    # These faults are normally scheduled only after each fault in `variants` has run once, so mostly in long runs.
     long_run_variants: tuple[str, ...] = ()
     # Opt-in variants run only if the user names them, because some correct stores do not survive them.
     opt_in_variants: tuple[str, ...] = ()
@@ -190,10 +190,10 @@ class FaultType(msgspec.Struct, frozen=True, kw_only=True):
     real: RealImplementation | None = None
     # The schedule policy is None if the fault type cannot be requested with `--faults`.
     schedule_policy: SchedulePolicy | None = None
-    # `sample_for_chaos(rng, node_ids)` generates one random fault for `--faults chaos` in the simulator. If it is None,
-    # chaos runs never use this fault type.
+    # `sample_for_chaos(rng, node_ids)` generates one random fault for `--faults chaos` in the simulator. The function
+    # need not set the parameter `order` (the shuffled node list), because the caller adds that.
     #
-    # It need not set the parameter `order` (the shuffled node list), because the caller adds that.
+    # Chaos runs never use a fault type that lacks this function.
     sample_for_chaos: Callable[[Random, tuple[str, ...]], SampledFault] | None = None
     # `select_edges` returns the network links that a fault affects. It is None if the fault leaves the network alone.
     select_edges: EdgeSelector | None = None
@@ -228,7 +228,7 @@ class FaultType(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def shuffled_copy(rng: Random, names: Sequence[str]) -> tuple[str, ...]:
-    """Returns the names in random order. Faults use such a list to pick the nodes for a target such as `one`."""
+    """Returns the names in random order. A fault picks its random target nodes from such a list."""
     order = list(names)
     rng.shuffle(order)
     return tuple(order)

@@ -98,7 +98,8 @@ def _await_shutdown(
     lifecycle.report_phase(FaultPhase.TOOK_EFFECT if has_worked else FaultPhase.NO_EFFECT, **evidence)
     for name, status in statuses.items():
         node = ctx.nodes[name]
-        # Programs exit with all kinds of statuses after SIGTERM, so only a few signals count as a crash.
+        # Report a crash only if the node died of one of `CRASH_SIGNALS`. Any other exit status is fine, because correct
+        # programs exit with all kinds of statuses after SIGTERM.
         if status is not None and -status in CRASH_SIGNALS and name not in excused and not node.may_exit:
             ctx.on_unexpected_exit(node)
 

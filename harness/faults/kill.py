@@ -1,13 +1,13 @@
-"""Kills nodes with SIGKILL, and later restarts them on the same disk.
+"""Kills nodes with SIGKILL, and later restarts them on the same disk. Data that was written but not synced survives.
 
 The target is `one` node, the `leader`, a `minority`, a `majority`, `all` nodes, or the `followers`. Killing the
 followers leaves the leader without a majority.
 
-Several nodes die at most 40 ms apart, as when a rack loses power. The leader dies last. Data that was written but not
-synced survives a kill.
+Several targets die one after another, as when a rack loses power. Generated faults wait up to 40 ms between two kills.
+The leader dies last.
 
-The simulator can also kill a node at an exact point, such as between writing an entry and sending a message. Such
-actions are called effects. With `effects=3`, the node dies at its third action from now.
+The simulator can also kill a node between two of its actions, such as writing an entry and sending a message. With the
+parameter `effects=3`, the node dies at its third action from now.
 """
 
 from __future__ import annotations
@@ -102,20 +102,20 @@ def kill_and_restart_nodes(
 def _kill_once_running(
     lifecycle: FaultLifecycle, nodes: Sequence[ClusterNode], killed_pids: dict[str, int]
 ) -> set[str]:
-    """Kills the nodes, and records their process ids in `killed_pids`.
+    """Kills the nodes, and records their process ids in `killed_pids`. Raises `TargetsDownError` if none was killed.
 
-    If a node is down, this waits until it runs again. Otherwise the exit status of an earlier kill could be mistaken
-    for proof that this kill worked. Raises `TargetsDownError` if no node could be killed.
+    A node that is down is killed once it runs again. Without that wait, the exit status of an earlier kill could be
+    mistaken for proof that this kill worked.
 
-    Returns the nodes that also had a fault such as a disk error. They may have exited by themselves, and the caller
-    must not count that as a bug.
+    Returns the names of the nodes that another fault, such as a disk error, may have made exit. The caller must not
+    count those exits as bugs.
     """
     excused: set[str] = set()
 
     def kill_running_nodes() -> bool:
         for node in nodes:
-            # `may_exit` is True while a fault such as a disk error is active on the node. That fault can end at any
-            # moment, so check both before and after the kill.
+            # Read `may_exit` before the kill as well as after it. The flag is True while a fault such as a disk error
+            # is active on the node, and that fault can end at any moment.
             was_allowed_to_exit = node.may_exit
             if node.name in killed_pids or not (pid := node.kill_if_running()):
                 continue
@@ -206,8 +206,8 @@ def _kill_now_or_mid_step(ctx: SimulatedFaultContext, active_fault: SimulatedFau
     host = ctx.hosts[node]
     effects = active_fault.fault.parameters.get("effects", 0)
     if host.up and effects:
-        # Start a countdown that kills the node after it has done a few more things, such as sending messages. If
-        # another fault has already started a countdown, keep the shorter one.
+        # Count down the node's next actions, such as sending a message, and kill the node at the last one. If another
+        # fault has already started such a countdown, keep the shorter countdown.
         if host.effects_until_crash < 0 or effects <= host.effects_until_crash:
             host.effects_until_crash = effects - 1
             ctx.pending_crashes[node] = active_fault
@@ -220,7 +220,8 @@ def _kill_now_or_mid_step(ctx: SimulatedFaultContext, active_fault: SimulatedFau
 def kill_node_within_raft_step(ctx: SimulatedFaultContext, node: str) -> None:
     """Kills a simulated node in the middle of its work, for example just as it sends a message.
 
-    This is called when the countdown that a `kill` fault has started runs out.
+    A fault can ask to kill a node at its n-th action from now. This function is called when the node reaches that
+    action.
     """
     _kill_and_record_node(ctx, ctx.pending_crashes.pop(node), node)
 

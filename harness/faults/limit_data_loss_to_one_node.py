@@ -1,10 +1,10 @@
-"""Makes sure that only one node loses data in a run, once a fault has damaged a file.
+"""Makes sure that file corruption and later data loss all hit the same node.
 
 Two faults destroy data: `rot` corrupts a file, and `replace` wipes a node. After the first corruption, both may hit
-only that same node. If the store has several roles (groups of nodes), each role has its own limit.
+only the corrupted node. A store with several roles (groups of nodes) may have one such node per role.
 
-Losing two of five nodes would not be safe, because a store may keep only three copies of its data. The limit lasts for
-the whole run, because the harness cannot see whether the store has repaired the damage.
+The limit is one node even in a cluster of five, because a store may keep only three copies of its data. The limit lasts
+for the whole run, because the harness cannot see whether the store has repaired the damage.
 """
 
 from __future__ import annotations
@@ -19,11 +19,10 @@ ONLY_ONE_DAMAGED_NODE = "files of another node were damaged before, and only one
 
 
 def select_node_to_lose_data(lifecycle: FaultLifecycle, ctx: FaultContext, target: str) -> ClusterNode | None:
-    """Returns the node whose data a fault may destroy.
+    """Returns the node whose data a fault may destroy. Normally that is `target`.
 
-    - Normally the result is `target`.
-    - If another node of the same group was damaged before, the result is that node. Only one node may lose data.
-    - If that would override a target that the user chose by name, the result is None.
+    Only one node per role may lose data. So if another node with the same role was damaged before, that node replaces
+    `target`. But a node that the user chose by name cannot be replaced, and the result is then None.
 
     The caller must hold the lock on membership changes.
     """

@@ -57,8 +57,8 @@ MEMBERSHIP_METHODS = frozenset({"cluster_members", "change_members"})
 MEMBERSHIP_CONTRACT = (
     "after change_members, cluster_members must return the new members as settled, with a higher index"
 )
-# A membership change normally waits for a configuration with a higher log index than the old one. With this value as
-# the old index, any configuration is new enough.
+# After a membership change, the harness waits for a configuration whose log index is above a given index. Passing this
+# value accepts a configuration with any index.
 ANY_CONFIGURATION_INDEX = -1
 
 
@@ -123,8 +123,8 @@ def _run_real_membership_change(lifecycle: FaultLifecycle, ctx: FaultContext, ta
 def _request_overlapping_changes(admin: ClusterOperator, voters: Sequence[str]) -> None:
     """Tests whether a new leader copes with a membership change that arrives while another is in progress.
 
-    Transfers the leadership, and at once sends the new leader two changes a few milliseconds apart. The two changes are
-    sent twice.
+    Transfers the leadership, and at once sends the new leader two changes a few milliseconds apart. Then it repeats
+    both requests once.
     """
     membership = admin.fetch_membership()
     if membership is None:
@@ -152,8 +152,8 @@ def _inject_simulated_membership_change(ctx: SimulatedFaultContext, active: Simu
         return
     for host in ctx.hosts.values():
         for _ in range(parameters.get("times", 1)):
-            # Check before each request that the host is still the leader. It may have crashed while it handled the
-            # previous request, if a kill fault was pending.
+            # Check before each request that this node is still the leader. A fault may have killed the node while it
+            # handled the previous request.
             if is_leader(host):
                 request_membership_change(ctx, host, _select_new_voters(host, active), parameters.get("learners", ()))
 
@@ -187,8 +187,8 @@ def _select_new_voters(leader: SimulatedHost, active: SimulatedFault) -> list[st
 def _heal_simulated_membership_change(ctx: SimulatedFaultContext, active: SimulatedFault) -> Evidence:
     """Starts to add all nodes back to the cluster.
 
-    Also reports whether the membership really changed during the fault. If it did, the returned number is above 0: it
-    says how far the log index of the latest configuration has advanced.
+    Returns {"configurations": n}, where n is how far the log index of the latest configuration has advanced during the
+    fault. n is 0 if the membership never changed.
     """
     active.is_healed = True
     schedule_membership_restore(ctx)

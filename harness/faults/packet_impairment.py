@@ -113,7 +113,7 @@ def add_impairment_or_roll_back(network: Network, pairs: Sequence[AddressPair], 
 
 
 def build_packet_impairment_settings(fault: Fault) -> Impairment:
-    """Converts a fault's parameters to the impairment that the network daemon applies. Zero values are left out."""
+    """Returns a fault's settings for the network daemon, such as the delay in seconds. Zero values are left out."""
     parameters = fault.parameters
     impairment = {name: float(parameters.get(name, 0.0)) for name in (*PROBABILITY_PARAMETERS, *OPTIONAL_PARAMETERS)}
     impairment |= {name: parameters.get(f"{name}_ms", 0) / 1000 for name in ("delay", "jitter")}
@@ -236,8 +236,8 @@ def _bandwidth_delay_ns(fault: Fault) -> int:
 
 def _count_affected_messages(active_fault: SimulatedFault) -> int:
     """Returns how many messages on the fault's links have been affected by this kind of impairment so far."""
-    # Delays and bandwidth limits affect every message on the links. Duplicates cannot be counted, because a simulated
-    # TCP link discards them. So in all three cases, return the total number of messages.
+    # For delays and bandwidth limits, count all messages on the links, because each one is affected. Do the same for
+    # duplication, because a simulated TCP link discards the duplicates, so they cannot be counted.
     if active_fault.fault.family == "delay" or active_fault.fault.kind in {"bandwidth", "duplicate"}:
         return sum(link.impaired_path_count for link in active_fault.links)
     return sum(link.disturbed_count for link in active_fault.links)

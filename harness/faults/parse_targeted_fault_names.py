@@ -1,9 +1,12 @@
-"""Parses fault names that target a role or a node, such as `kill:cache`, and lists the faults that they stand for.
+"""Parses fault names that target a role or a node, such as `kill:cache`, and expands them into specific faults.
 
-A name in `--faults` has the form TYPE[:AIM][:KIND], as in `kill:app:one`. The AIM says where the fault hits. It is a
-node, or a role (a named group of nodes). A partition may name two sides, as in `partition:app/cache`.
+A name in `--faults` has the form TYPE[:AIM][:KIND]. For example, `kill:app:one` kills one of the app nodes.
 
-The code calls the part AIM:KIND, such as `app:one`, an "aimed variant". This module has no side effects.
+- AIM (`app`) is the node, or the role (a named group of nodes), to hit. A partition may name two sides, as in
+  `partition:app/cache`.
+- KIND (`one`) is the subtype of the fault.
+
+The code calls the part AIM:KIND an "aimed variant". This module has no side effects.
 """
 
 from __future__ import annotations
@@ -119,8 +122,8 @@ def expand_fault_name_per_target(name: str, topology: Topology) -> list[list[str
 def list_fault_variants_per_role(fault_type: str, kinds: Sequence[str], topology: Topology) -> list[list[str]]:
     """Returns the possible faults for each role (group of nodes). For example, `app:one` hits one app node.
 
-    Faults such as kills spare the roles that would lose their data, unless that would spare every role. The user can
-    still target such a role by name.
+    Some roles do not keep their data durably, so faults such as kills leave them out. Those roles are included only if
+    no role is durable, or if the user names them.
     """
     roles = topology.roles
     if fault_type in DATA_LOSING_TYPES:
@@ -180,12 +183,12 @@ def _expand_partition_between_sides(name: FaultName, topology: Topology) -> list
 
 
 def _list_variants_for_aim(fault_type: str, kinds: Sequence[str], aim: str, topology: Topology) -> list[str]:
-    """Returns the faults that are possible on one node or group of nodes. `aim` is the name of that target.
+    """Returns the faults that are possible on the node or group of nodes named by `aim`.
 
-    For example, the aim `app` and the kind `one` give `app:one`, which hits one app node.
+    For example, `aim="app"` and `kinds=["one"]` give `app:one`, which hits one app node.
 
-    Synonyms are dropped: if there is just one app node, `all` adds nothing to `one`. But a kind that the caller lists
-    twice is returned twice.
+    Of two kinds with the same effect, only the first is kept. With a single app node, `one` and `all` are such a pair.
+    Exact repetitions in `kinds` are kept.
     """
     kind_by_effect: dict[_Effect, str] = {}
     variants = []
@@ -237,8 +240,8 @@ def _find_obstacle(fault_type: str, kind: str, aim: str, topology: Topology) -> 
     if _reaches_other_roles(fault_type, kind):
         other_count = len(topology.node_ids) - (len(nodes) if kind == "isolate-all" else 1)
         return None if other_count else f"{aim} has no links to other nodes"
-    # Check that there are enough nodes for the fault. A partition or a compound fault needs enough targeted nodes. For
-    # other faults, such as a kill, the other nodes of the same group count too.
+    # Each fault needs a minimum number of nodes. For a partition or a multi-step fault, count only the targeted nodes.
+    # For other faults, such as a kill, count all nodes that have the target's role.
     node_count = len(nodes) if fault_type in {PARTITION.name, COMPOUND.name} else len(role.nodes)
     if not fault_fits_cluster(f"{fault_type}:{kind}", node_count):
         return f"{aim} has only {format_count(node_count, 'node')}"
@@ -272,7 +275,7 @@ def _describe_outage_limit(role: RoleLayout) -> str:
 
 def _explain_no_variant(fault_type: str, kinds: Sequence[str], aim: str, topology: Topology) -> str:
     aims = [aim] if aim else [role.name for role in topology.roles]
-    # None of the requested faults is possible. Explain this for the last one, which is the most general. The first one
-    # targets the leader, so its reason might just be "has no leader".
+    # No kind of this fault is possible. Give the reason for the last entry of `kinds`, which is the most general. The
+    # first entry targets the leader, so its reason might just be "has no leader".
     reasons = [_find_obstacle(fault_type, kinds[-1], name, topology) or f"{name} is not durable" for name in aims]
     return "; ".join(reasons)

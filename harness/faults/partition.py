@@ -258,8 +258,9 @@ def _await_links_restored(
 ) -> None:
     """Reports the end of the partition, and waits until test packets get through again.
 
-    Links that another fault still blocks are ignored. Links to nodes that are down cannot be tested. After a timeout,
-    the recovery is accepted without them, and the fault's report lists them.
+    Links that another fault still blocks are ignored. A link to a node that is down cannot be tested. At the timeout,
+    the recovery is accepted if at least one link works and only untestable links remain. The fault's report lists those
+    links.
     """
     restored: set[AddressPair] = set()
     # `still_blocked` holds the links on which the last probe was lost, although both ends were running.
@@ -428,8 +429,8 @@ PARTITION = FaultType(
     simulated=SimulatedImplementation(inject_simulated_partition, heal_simulated_partition),
     schedule_policy=SchedulePolicy(
         FaultTimeRanges(duration_seconds=(2.2, 3.2), gap_seconds=(0.9, 1.5)),
-        # `isolate-leader` is listed twice to test two cases. In one case, the old leader simply rejoins the cluster. In
-        # the other, it rejoins but stays cut off from the new leader (`leaders-apart`).
+        # `isolate-leader` appears twice in the lists below, because it can end in two ways. Either the old leader
+        # reaches all nodes again, or `leaders-apart` follows and keeps it cut off from the new leader.
         variants=(*COMMON_PARTITION_KINDS, "isolate-leader"),
         opening_variants=("halves", "isolate-leader", "leaders-apart", "isolate-one", "isolate-leader"),
         sample_variant=_sample_partition_variant,

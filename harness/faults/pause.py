@@ -24,8 +24,8 @@ from splitbrain.harness.util.text import join_with_and
 def _run_real_pause(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
     """Pauses the target nodes with SIGSTOP until the fault ends, and checks that the kernel shows them as stopped.
 
-    If a target node is down, it is paused as soon as it runs again. But once the pause has been confirmed, no more
-    nodes are paused. So a node that another fault restarts after that point keeps running.
+    A target node that is down is paused when it restarts, but only until that check has succeeded. A node that restarts
+    later keeps running.
     """
     nodes = [ctx.nodes[name] for name in targets.nodes]
     stopped_pids: dict[str, int] = {}

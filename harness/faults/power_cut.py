@@ -122,12 +122,13 @@ def _sample_power_cut_for_chaos(rng: Random, node_ids: tuple[str, ...]) -> Sampl
 
 def _translate_power_cut_for_real_nodes(fault: Fault) -> tuple[Fault | None, str | None]:
     if isinstance(fault.at, Trigger):
-        # A power cut on real nodes takes a moment to prepare. A fault that must react to an event, such as an election,
-        # has no time for that. So it becomes a plain kill.
+        # Use a plain kill instead of the power cut. This fault must react at once to an event, such as an election, but
+        # a power cut on real nodes takes a moment to prepare.
         kill = msgspec.structs.replace(copy_fault_without_parameters(fault, "effects"), family="kill", kind="kill")
         return kill, "power failure becomes kill -9: unsynced data survives it"
     if fault.parameters.get("effects"):
-        # Only the simulator can kill a node in the middle of a Raft step, so the parameter for that is dropped.
+        # Remove the parameter `effects`, which kills a node at an exact action, such as sending a message. Only the
+        # simulator can do that.
         return copy_fault_without_parameters(fault, "effects"), "a power cut during a step happens between two steps"
     return fault, None
 

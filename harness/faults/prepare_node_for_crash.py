@@ -23,9 +23,10 @@ from splitbrain.harness.nodes.cluster_node import ClusterNode
 from splitbrain.harness.util.threads import map_in_threads
 
 POLL_INTERVAL_SECONDS = 0.02
-# After killing or starting nodes, the crash fault waits for this many new updates to see that the cluster works.
+# After killing or starting nodes, the crash fault checks that the cluster works by waiting for this many updates.
 FEW_UPDATES = 5
-# If the crashed node is made the leader, it serves this many updates. That lets clients see any data it has lost.
+# If the crashed node is made the leader, the fault waits for this many updates. Clients are served from that node's
+# data meanwhile, so they can notice if some of it was lost.
 UPDATES_AS_LEADER = 25
 # This many updates are enough to trigger a snapshot, if the store's snapshot threshold is set low.
 MANY_UPDATES = 150
@@ -201,7 +202,7 @@ class CrashScript:
         return has_served
 
     def await_many_updates(self, unless: Callable[[], bool] = lambda: False) -> None:
-        """Waits until the cluster has acknowledged enough updates to trigger a snapshot at a low snapshot threshold."""
+        """Waits for enough updates to trigger a snapshot, provided that the store is set to take snapshots often."""
         self._await_acknowledgements(MANY_UPDATES, MANY_UPDATES_TIMEOUT_SECONDS, unless)
 
     def _await_acknowledgements(self, count: int, timeout_seconds: float, unless: Callable[[], bool]) -> bool:

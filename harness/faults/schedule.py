@@ -42,8 +42,8 @@ class KillDuringPartition(msgspec.Struct, frozen=True):
     partition_kinds: tuple[str, ...]
     # The delay from the start of the partition to the kill is drawn from this (minimum, maximum) range.
     offset_seconds: tuple[float, float]
-    # A kill is placed in a partition only if the partition lasts this long beyond the restart of the killed nodes. With
-    # a negative value, the partition may end that long before the restart.
+    # The partition must outlast the restart of the killed nodes by at least this long. A negative value such as -0.3
+    # lets the partition end up to 0.3 s before the restart.
     partition_margin_seconds: float
     # The next kill starts no sooner than this long after the end of the partition.
     cooldown_seconds: float = 0.0
@@ -64,11 +64,10 @@ PARTITION_RULE_BY_KILL_VARIANT = {
 MAX_KILL_WAIT_SHARE = 0.25
 
 FIRST_FAULT_JITTER_SECONDS = (0.0, 0.5)
-# Every schedule begins with the same faults, so very short runs would all test the same thing. To avoid that, a short
-# run picks the last fault of each type by its seed.
+# Every schedule begins with the same faults, so very short runs would all test the same thing. To avoid that, the seed
+# of a short run chooses the last fault of each type.
 #
-# These limits define "short", as the length of the period with faults. The second limit applies if only one fault of
-# the type fits.
+# A run is short if its faults span less than 9 s. If only one fault of the type fits into the run, the limit is 12 s.
 VARY_LAST_FAULT_BELOW_NS = 9 * SECOND
 VARY_ONLY_FAULT_BELOW_NS = 12 * SECOND
 # Node-killing faults of different types are at least this far apart, so that the cluster can elect a leader.
@@ -130,8 +129,8 @@ def generate_schedule(
         faults.extend(_generate_timeline(settings, fault_type, _select_partitions(faults), outages))
     killing_types = [fault_type for fault_type in fault_types if fault_type in NODE_KILLING_TYPES]
     if not set(killing_types) <= {fault.family for fault in faults}:
-        # Faults that kill nodes must not overlap, and one such type has left no room in the schedule for another.
-        # Schedule all of these types again, this time taking turns.
+        # A fault type that kills nodes got no place in the schedule, because such faults must not overlap. Schedule all
+        # node-killing types again, and this time alternate between them.
         faults = [fault for fault in faults if fault.family not in NODE_KILLING_TYPES]
         faults += _generate_outages_round_robin(settings, killing_types, _select_partitions(faults))
     return tuple(sorted(faults, key=lambda fault: (_start_time_ns(fault), fault.id)))
@@ -148,7 +147,7 @@ def generate_extra_fault(
 ) -> Fault:
     """Returns one more fault, for a run in which too few faults have taken effect to count as a real test.
 
-    It targets the leader, because most of a run's minimum requirements are about faults that hit the leader.
+    The fault targets the leader, because most of the criteria for a real test ask for faults that hit the leader.
     """
     rng = Random(f"{seed}/nemesis/{fault_type}/further/{number}")  # noqa: S311 - not used for security
     order = shuffled_copy(rng, node_ids)
@@ -222,8 +221,8 @@ def _generate_timeline(
 ) -> Iterator[Fault]:
     """Yields the faults of one type in order of time.
 
-    `outages` lists the faults that kill nodes, sorted by start. No new fault overlaps one of them, because a node that
-    is down cannot be killed.
+    If this type kills nodes, `outages` lists the other faults that do, sorted by start. The new faults never overlap
+    those, because a node that is down cannot be killed.
     """
     rng = Random(f"{settings.seed}/nemesis/{fault_type}")  # noqa: S311 - not used for security
     policy = choose_schedule_policy(fault_type, settings.fault_names, settings.topology)
@@ -277,8 +276,8 @@ def _last_variant_of_short_run(
     if number > 1 and settings.period_ns < VARY_LAST_FAULT_BELOW_NS:
         return variants[(seed + number - 2) % len(variants)]
     if number == 1 and settings.period_ns < VARY_ONLY_FAULT_BELOW_NS:
-        # The run has time for only one fault of this type. In a third of the runs it hits the leader, and in another
-        # third it stays as planned. The remaining runs try all variants in turn.
+        # The run has time for only one fault of this type, so the seed chooses its subtype. A third of the seeds hit
+        # the leader, a third keep `planned_variant`, and the rest cycle through all subtypes.
         candidates = (policy.leader_variant, planned_variant, variants[(seed // 3 + 1) % len(variants)])
         return candidates[seed % 3]
     return None
@@ -292,10 +291,10 @@ def _align_kill_with_partition(
     duration_ns: int,
     partitions: Sequence[Fault],
 ) -> tuple[int, int]:
-    """Delays a kill so that it happens during a suitable partition. `rule` says which partitions are suitable.
+    """Chooses a start time for a kill, so that the kill happens during one of the partitions that `rule` names.
 
-    Returns (start of this kill, earliest start of the next kill). If no partition allows a start by `latest_ns`, the
-    kill is not delayed, and the second value is 0.
+    Returns that time, and the earliest time for the next kill. If the kill would have to wait beyond `latest_ns`, or
+    fits into no partition, returns (`earliest_ns`, 0).
     """
     offset_ns = round(rng.uniform(*rule.offset_seconds) * SECOND)
     margin_ns = round(rule.partition_margin_seconds * SECOND)

@@ -42,10 +42,10 @@ class AimedPolicy(SchedulePolicy, frozen=True, kw_only=True):
     variants_by_aim: tuple[tuple[str, ...], ...] = ()
 
     def draw_round(self, rng: Random, *, is_first_round: bool) -> list[str]:
-        """Picks one fault for each targeted group of nodes, and returns the faults in random order.
+        """Returns the next batch of faults to schedule, in random order: one for each node or group that is targeted.
 
-        For example, `cache:one` hits one of the cache nodes. With `is_first_round`, faults that hit a leader are
-        preferred.
+        For example, a batch may hold `cache:one` (hit one cache node) and `app:all` (hit all app nodes). The first
+        batch prefers faults that hit a leader.
         """
         variants = [
             group[0] if is_first_round and "leader" in group[0].partition(":")[2] else rng.choice(group)
@@ -80,7 +80,7 @@ def _aim_between_sides(fault: Fault, sides: Sequence[str], topology: Topology) -
 
 
 def _aim_at_nodes(fault: Fault, aim: str, topology: Topology) -> Fault:
-    """Returns a copy of the fault that hits only the given node or group of nodes. `aim` is its name.
+    """Returns a copy of the fault that hits only the node or group of nodes named by `aim`.
 
     A target such as "any one node" is replaced with a node name. Targets that depend on the leader are resolved only
     when the fault starts, because the leader may change.
@@ -119,8 +119,8 @@ def make_targeted_fault_schedule_policy(
 ) -> AimedPolicy:
     """Returns a policy that schedules and builds faults of this type for specific nodes or groups of nodes.
 
-    `groups` lists the faults to schedule. For example, `[["app:one", "app:all"]]` hits either one or all of the app
-    nodes. Other faults are never scheduled, but can still be built on request.
+    Each list in `groups` holds alternative faults for one target. For example, `["app:one", "app:all"]` hits either one
+    or all of the app nodes. The policy schedules only the listed faults, but can build others on request.
     """
     variants = tuple(variant for group in groups for variant in group)
     leader_variants = [variant for variant in variants if "leader" in variant.rpartition(":")[2]]

@@ -80,9 +80,9 @@ def resolve_event_dependent_targets(
 ) -> Fault | None:
     """Returns a copy of the fault with the targets `actor` and `$<fault id>` replaced by node names.
 
-    - `actor` is the node whose event started the fault. Without such an event, it is the first node of the fault's
-      shuffled node list.
-    - `$f3` means the nodes that the fault `f3` has affected. If there are none yet, the result is None.
+    - `actor` is the node whose event started the fault. Without such an event, the first node in the fault's parameter
+      `order` is used.
+    - `$f3` means the nodes that the fault `f3` has hit. Returns None if `f3` has not hit any node yet.
     """
     targets: list[str] = []
     for target in fault.targets:

@@ -30,7 +30,8 @@ from splitbrain.harness.util.threads import map_in_threads
 TARGET_BY_KIND = {"leader": "leader", "follower": "followers", "all": "all"}
 NO_MAINTENANCE_ACTIONS = "the adapter declares no `maintenance` actions"
 NO_ACTION_APPLIES = "every action returned False, because it does not apply to these nodes"
-# After an action, which may have forced an election, the fault waits this long for an update to be acknowledged.
+# A maintenance action, such as a compaction, may force an election. So after each action, the harness waits up to this
+# long for the store to acknowledge an update.
 UPDATE_TIMEOUT_SECONDS = 2.0
 MAX_SHUFFLE_SEED = 2**31
 
@@ -40,7 +41,10 @@ def _maintenance_unsupported_reason(ctx: FaultContext) -> str | None:
 
 
 def _run_real_maintenance(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
-    """Calls the actions one after the other. The fault ends when they are done, not at its planned time."""
+    """Runs the store's maintenance actions, such as a compaction, one after the other.
+
+    The `maintenance` fault ends when the actions are done, not at its planned time.
+    """
     admin = ctx.admin
     actions = _select_maintenance_actions(lifecycle.fault, admin.maintenance_actions)
     nodes = list(targets.nodes)
@@ -81,7 +85,10 @@ def _select_maintenance_actions(fault: Fault, declared: tuple[str, ...]) -> list
 
 
 def _await_next_update(lifecycle: FaultLifecycle, ctx: FaultContext) -> None:
-    """Waits briefly until the store acknowledges another update, so that the next maintenance action has new data."""
+    """Waits briefly for the store to acknowledge another update.
+
+    This gives the next maintenance action, such as a compaction, new data to work on.
+    """
     updates_before = ctx.acknowledged_updates()
     grace_seconds = UPDATE_TIMEOUT_SECONDS * lifecycle.time_scale
     lifecycle.poll_until(lambda: ctx.acknowledged_updates() > updates_before, grace_seconds)

@@ -29,7 +29,7 @@ from splitbrain.harness.faults.targets import affected_nodes, resolve_event_depe
 from splitbrain.harness.util.units import MILLISECOND, NEVER_NS, SECOND
 
 CLIENT_EVENT_KINDS = frozenset({"op-invoked", "op-ok"})
-# This event occurs when a fault is injected. It allows an end time such as "200 ms after this fault's own start".
+# A fault can wait for this event to mean "my own start". For example, it can end 200 ms after it was injected.
 OWN_START_EVENT = FaultPhase.INSTALLED.value
 # A trigger can wait for another fault to reach one of these phases, as in `f3:healed`.
 TRIGGERING_FAULT_PHASES = frozenset({FaultPhase.INSTALLED.value, FaultPhase.HEALED.value})
@@ -90,7 +90,11 @@ class _EventCounter:
 
 
 class FaultScheduler:
-    """Starts and ends the faults of one run. No trigger lets a fault start or last beyond `faults_end_ns`."""
+    """Decides when the faults of one run start and end.
+
+    A fault may wait for an event, such as an election. Even a late event never makes it start or end after
+    `faults_end_ns`.
+    """
 
     def __init__(self, schedule: Sequence[Fault], faults_end_ns: int) -> None:
         # `next_due_ns` is the earliest time at which a fault may need to start or end, unless an event comes first.
@@ -238,8 +242,8 @@ class FaultScheduler:
     def _fire_trigger(self, pending: _PendingTrigger, event: TriggerEvent) -> None:
         due_ns = event.at + pending.trigger.after
         if event.at > pending.deadline_ns or (due_ns >= self._faults_end_ns and not pending.is_end_trigger):
-            # Ignore the event if the fault has stopped waiting for it, or could no longer start before the time for
-            # faults is over. `_expire_trigger` later reports that the event did not come in time.
+            # Ignore an event that comes too late: either the fault's deadline has passed, or the fault would start
+            # after `faults_end_ns`. `_expire_trigger` later reports that the event did not come in time.
             return
         pending.has_fired = True
         if pending.is_end_trigger:

@@ -17,8 +17,8 @@ from splitbrain.harness.faults.crash_at_syscall import CRASH_METHODS
 # These parameters locate a crash: what the node is doing, how it is crashed, and at which system call.
 LOCATION_PARAMETERS = ("phase", "method", "point")
 BOOLEAN_PARAMETERS = ("late", "listening", "promote", "restart_again", "spares_majority", "writes")
-# After a first crash, the parameter `again` can crash the node further times. Those crashes may happen only while the
-# node restarts, or while it catches up with the leader.
+# The parameter `again` lists further crashes that follow a node's first crash. They may happen only while the node
+# restarts, or while it catches up with the leader.
 RECOVERY_PHASES = (NodePhase.RESTART, NodePhase.CATCH_UP)
 
 

@@ -45,7 +45,10 @@ class NetworkProcessHandle:
 
 
 class LocalNetwork(DaemonProcess):
-    """Runs a network daemon, and implements `ProcessStarter` through it. Methods may be called from any thread."""
+    """Starts a daemon that provides the nodes' network, and launches the nodes' processes through that daemon.
+
+    Implements `ProcessStarter`. Methods may be called from any thread.
+    """
 
     daemon_name: ClassVar[str]
     daemon_module: ClassVar[str]

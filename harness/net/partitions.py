@@ -98,7 +98,7 @@ class PartitionTracker:
         """Tests partitions by briefly blocking one link. Returns None if that works.
 
         Returns an error message if packets pass during the partition, or do not pass afterwards. Raises `HostError` if
-        a network call fails. The test partition is removed even then, unless its removal is the call that failed.
+        a network call fails. The link can stay blocked only if the call that unblocks it fails.
         """
         source, target, *_ = self.node_addresses.values()
         pair = (source, target)

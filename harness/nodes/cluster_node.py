@@ -131,7 +131,8 @@ class ClusterNode:
         self.unexpected_exit_at = -math.inf
         # `was_damaged` says whether a fault has ever damaged a file of this node.
         self.was_damaged = False
-        # Each of these functions undoes damage to a file. They are called once the node has exited by itself.
+        # Each of these functions undoes damage to one of the node's files. They are called after the node has exited by
+        # itself, because the damage may have caused the exit.
         self.file_repairs: list[Callable[[], object]] = []
         # Before each start of the node, the adapter may write files for it. This list holds the (begin, end) of each
         # such period, in nanoseconds since the epoch.
@@ -171,8 +172,9 @@ class ClusterNode:
     def allow_exit(self, fault_id: str, *, excuse_log: bool = True) -> None:
         """Declares that the fault `fault_id` can make a correct node exit, so that exits do not count as failures.
 
-        Exits are reported again once `forbid_exit` has been called for every such fault. With `excuse_log`, the errors
-        that the node logs from now on are not reported either.
+        With `excuse_log`, the errors that the node logs from now on do not count either.
+
+        Exits count again once `forbid_exit` has been called for every such fault.
         """
         self._faults_allowing_exit.add(fault_id)
         if excuse_log:

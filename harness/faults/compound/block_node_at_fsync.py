@@ -1,9 +1,9 @@
 """Blocks real nodes in their fsync calls, so that a fault can be injected between two steps of an election.
 
-This must work for any store, so it cannot rely on file names. It recognizes two things by their behavior:
+This must work for any store, so it cannot rely on file names. It uses two heuristics instead:
 
-- The sync of the log is the sync that happens with every update.
-- A node starts an election when it has no leader, has been idle for a while, and then makes a file system call.
+- A sync call that happens with every update is taken to be the one that syncs the log.
+- A node without a leader is taken to start an election when it makes a file system call after being idle for a while.
 """
 
 from __future__ import annotations
@@ -33,10 +33,9 @@ UPDATES_PER_SAMPLE = 2
 # Polling faster would slow the node down, because the disk daemon handles both the polls and the node's system calls.
 TRAP_POLL_SECONDS = 0.005
 
-# A restarted node is assumed to start an election when it makes a file system call after being idle for a while. The
-# idle time must exceed any pause during startup, but be shorter than an election timeout.
-#
-# It is given as a fraction of the duration of a leader failover.
+# To detect that a restarted node starts an election, the harness watches for a file system call after an idle period.
+# The period is this fraction of the time that a leader failover takes. It must be longer than any pause during startup,
+# but shorter than an election timeout.
 IDLE_SHARE = 1 / 5
 # A disk is stalled for this fraction of the time that the cluster needs to replace a leader. The stall then lasts
 # several heartbeats, but less than an election timeout.
@@ -84,7 +83,8 @@ class SyncBlocker:
 class CampaignBlocker(SyncBlocker):
     """Blocks a restarted node when it starts an election, just before it persists its vote for itself.
 
-    The node then requests votes as soon as it is released, without waiting for an election timeout.
+    This lets a fault choose the moment of the election. Once the node is unblocked, it requests votes at once, without
+    waiting for an election timeout.
     """
 
     def __init__(self, script: Script, node: str) -> None:
@@ -111,7 +111,8 @@ class CampaignBlocker(SyncBlocker):
 async def wait_until_started(script: Script, nodes: Sequence[str], blockers: Sequence[CampaignBlocker]) -> None:
     """Waits until the nodes accept connections.
 
-    Each of `blockers` stops a node at every file system call until it is polled. So they are polled during the wait.
+    The wait also polls `blockers`. A blocker stops its starting node at every file system call, and lets the node
+    continue only when the blocker is polled.
     """
 
     def poll_blockers_and_check_serving() -> bool:
@@ -150,8 +151,8 @@ async def wait_until_all_blocked(script: Script, blockers: Sequence[SyncBlocker]
     """Waits until every blocker has blocked its node, and returns whether that happened in time."""
 
     def are_all_nodes_blocked() -> bool:
-        # A starting node stops at each file system call until `is_node_blocked` releases it. So call that method for
-        # every node. `all()` would stop at the first False, so `sum` is used.
+        # Call `is_node_blocked` on every blocker, because the call has a side effect: it lets a starting node continue
+        # to its next file system call. That is why this uses `sum`, since `all` would stop at the first False.
         return sum(blocker.is_node_blocked() for blocker in blockers) == len(blockers)
 
     if not await script.wait_until(are_all_nodes_blocked, timeout_seconds, TRAP_POLL_SECONDS):
@@ -184,8 +185,8 @@ async def cut_power_during_sync(script: Script, nodes: Sequence[str]) -> ActiveI
 async def release_syncs_one_by_one_until_elected(script: Script, blockers: Sequence[SyncBlocker]) -> SyncBlocker:
     """Lets blocked syncs finish one at a time, until a node wins the election. Returns the winner's `SyncBlocker`.
 
-    At that point, no node has synced an entry of the new term. If a buggy voter responds before syncing its vote, that
-    vote is not on disk yet either.
+    This stops the cluster right after the election, before any node has synced an entry of the new term. If a buggy
+    node sends its vote before syncing it, a power cut at this point loses that vote.
 
     Raises `NoLeaderError` if no node wins in time.
     """

@@ -1,7 +1,7 @@
 """Defines multi-step faults that block or fail syncs, to reach states that normally last only a millisecond.
 
-To a node, a blocked sync is just a slow disk. The other steps are kills, power cuts and partitions. A correct store
-must survive all of these in any order. So these faults cause no false alarms, even if a step does not go as planned.
+These faults combine slow or failing disks with kills, power cuts and partitions. A correct store must survive all of
+those in any order. So the faults cause no false alarms, even if a step does not go as planned.
 """
 
 from __future__ import annotations
@@ -29,8 +29,8 @@ from splitbrain.harness.faults.compound.restart_scenarios import cut_power_of_fo
 from splitbrain.harness.faults.compound.run_on_real_nodes import RealControls, get_real_cluster_controls
 from splitbrain.harness.faults.compound.scenario_scripting_api import Script, ScriptAbortedError
 
-# A cut-off leader gets just under one election timeout to append entries that it cannot commit. That time is given as a
-# fraction of the duration of a leader failover.
+# A cut-off leader gets some time to append entries that it cannot commit. It gets this fraction of the time that a
+# leader failover takes, which is just under one election timeout.
 TAIL_SHARE = 0.4
 
 ELECTION_FAULT_TYPES = frozenset({"partition", "kill", "pause", "power", "stall"})
@@ -60,8 +60,8 @@ async def request_votes_twice_in_one_term(script: Script) -> None:
     # Set up two candidates that will campaign in the same term. First kill the nodes that will vote later. Their logs
     # fall behind, so they can vote for either candidate.
     #
-    # Then hold each candidate back by blocking the sync of its vote for itself. With pre-vote, a candidate is held back
-    # anyway, because the killed nodes do not respond.
+    # Then keep both candidates from requesting votes yet, by blocking the sync of their own vote. A store with pre-vote
+    # does not get that far anyway, because the killed nodes do not respond.
     outage = script.kill(*voters)
     await script.wait_for_updates(2, script.failover_seconds)
     rival_outage = script.kill(rival)
@@ -75,8 +75,9 @@ async def request_votes_twice_in_one_term(script: Script) -> None:
     script.undo(outage)
     await wait_until_started(script, voters, campaigns)
 
-    # Run the election one sync at a time, so that the power can be cut right after the votes. On the intended winner,
-    # block only the log syncs. Blocking all of its syncs could make its election time out.
+    # Let the syncs finish one at a time, so that the power can be cut right after the nodes have voted. On `favorite`,
+    # the candidate that should win, block only the log syncs. Blocking all of its syncs could make its election time
+    # out.
     voter_blockers = [SyncBlocker(script, node, ANY_SYNC) for node in voters]
     favorite_blocker = SyncBlocker(script, favorite, log_sync)
     if (
@@ -86,7 +87,8 @@ async def request_votes_twice_in_one_term(script: Script) -> None:
         raise ScriptAbortedError
     term = script.controls.leader_term(favorite)
     outage = script.cut_power(*voters)
-    # Isolate the winner of the election. Nodes that hear its heartbeats would refuse to vote again for its rival.
+    # Next, the rival candidate asks the same nodes for their votes. Isolate the winner first, because nodes that hear
+    # its heartbeats would refuse the rival even if they had forgotten their votes.
     favorite_isolation = script.isolate(favorite)
     script.undo(*(blocker.active_injection for blocker in voter_blockers), rival_isolation, outage)
     await script.wait_until_serving(voters)
@@ -97,8 +99,8 @@ async def request_votes_twice_in_one_term(script: Script) -> None:
 
     await script.wait_for_updates()
     script.undo(favorite_isolation)
-    # A buggy store now has two leaders in one term. The first leader's isolation has just ended, so give it time to
-    # reconnect to the other nodes.
+    # A buggy store now has two leaders in one term. Give the first leader time to reconnect after its isolation, so
+    # that the nodes hear from both leaders.
     await script.sleep(STALL_SHARE * script.failover_seconds)
     script.undo_all()
     await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS)
@@ -129,7 +131,7 @@ async def reenact_raft_figure_8(script: Script) -> None:
     # Figure 8 (c) of the Raft paper: the first leader is reelected, and replicates entries from its old term. Its log
     # syncs are blocked, so that it cannot send an entry of the new term along with them.
     #
-    # The voters will lose power again, and each power cut must be prepared separately.
+    # `prepare_power_cut` is called here for step (d), in which the voters lose power a second time.
     script.controls.prepare_power_cut(voters)
     await script.wait_until_serving([first, *voters])
     first_blocker, *voter_blockers = [SyncBlocker(script, node, log_sync) for node in (first, *voters)]
@@ -173,16 +175,17 @@ async def send_commit_index_before_log_repair(script: Script) -> None:
     # election.
     outage = script.kill(old_leader)
     leader = await script.wait_for_leader(script.other_nodes(old_leader))
-    # Wait for just one update, so that the commit index moves only a little. The commit index then points at one of the
-    # old leader's stale entries, which a buggy node would commit.
+    # Wait for just one update, so that the new commit index stays low. The old leader should then have an uncommitted
+    # entry of its own at that index. A buggy store commits that stale entry when the old leader returns and learns the
+    # index.
     await script.wait_for_updates(1)
     blocker = SyncBlocker(script, leader, ANY_SYNC)
     script.undo(outgoing_block)
     await blocker.wait_until_blocked(script.failover_seconds)
-    # Make every commit depend on the old leader, by isolating a minority. The new leader keeps its majority.
+    # Isolate a minority, so that the new leader needs the old leader's acknowledgement for every commit.
     #
-    # This keeps a bug visible. If the old leader commits its stale entries, it rejects the new ones, and commits stop.
-    # So no new snapshot overwrites its wrong data before clients read it.
+    # This preserves the evidence if the old leader wrongly commits its stale entries. That node then rejects the new
+    # entries, so all commits stop. Without commits, no new snapshot overwrites its wrong data before clients read it.
     script.isolate(*script.largest_minority(leader, old_leader))
     script.undo(outage)
     await script.wait_until_serving([old_leader])
@@ -202,8 +205,8 @@ async def cut_leader_power_during_sync(script: Script) -> None:
     """Finds leaders that count themselves toward a majority before they have synced the entry."""
     leader = await script.wait_for_stable_leader()
     script.controls.prepare_power_cut([leader])
-    # A minority must miss some entries, so that their commit depends on the leader's own copy. Those nodes are killed
-    # rather than partitioned, because TCP would deliver the entries after a partition.
+    # Take a minority down, so that new entries reach a majority only if the leader's own copy counts. Those nodes are
+    # killed rather than partitioned, because TCP would deliver the entries after a partition.
     lagging_nodes = script.largest_minority(leader)
     absence = script.kill(*lagging_nodes)
     outage = await cut_power_during_sync(script, [leader])

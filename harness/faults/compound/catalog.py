@@ -58,10 +58,9 @@ def list_supported_compound_faults(excluded_types: Collection[str], *, node_coun
 def expand_compound_fault_name(
     names: Sequence[str], excluded_types: Collection[str], *, node_count: int, has_leader: bool
 ) -> tuple[str, ...]:
-    """Narrows down the name `compound` in a fault list, if this cluster can run only some multi-step faults.
+    """Returns `names`, with `compound` (all multi-step faults) replaced by those that this cluster can run.
 
-    The name is then replaced with the possible faults, such as `compound:handover`. If all or none of them are
-    possible, the list is returned unchanged.
+    `compound:handover` is one such fault. If the cluster can run all of them or none, the names stay unchanged.
     """
     kinds = list_supported_compound_faults(excluded_types, node_count=node_count, has_leader=has_leader)
     if COMPOUND.name not in names or len(kinds) in {0, len(DEFAULT_COMPOUND_FAULTS)}:

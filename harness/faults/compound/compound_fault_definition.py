@@ -1,4 +1,4 @@
-"""Defines `CompoundFault`, the record of a compound fault's script and its requirements on the store and cluster."""
+"""Defines `CompoundFault`, which holds the steps of a multi-step fault and what that fault needs from the cluster."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from splitbrain.harness.faults.compound.scenario_scripting_api import Script
 
 ScriptFunction = Callable[[Script], Coroutine[float, None, None]]
 
-# Multi-step (compound) faults need this many nodes. A smaller cluster has no majority when one node is down.
+# Multi-step faults take a node down or cut it off. They need this many nodes, so that the rest is still a majority.
 MIN_NODES = 3
 
 

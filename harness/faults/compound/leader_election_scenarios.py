@@ -13,8 +13,8 @@ from splitbrain.harness.faults.compound.scenario_scripting_api import (
 HANDOVER_ROUNDS = 3
 # The script tries this many times to get a lagging follower elected, since any node may happen to campaign first.
 LAGGING_ROUNDS = 2
-# To expose lost updates, a scenario lets this many updates happen. If a store loses that many, a later read almost
-# certainly notices.
+# Multi-step faults wait for this many updates at the points where a buggy store could lose data. If a store loses that
+# many updates, a later read almost certainly notices.
 UPDATES_TO_EXPOSE_LOSS = 10
 
 
@@ -91,8 +91,8 @@ async def deliver_stale_connection_after_failover(script: Script) -> None:
     follower, *other_followers = script.other_nodes(leader, *lagging_nodes)
     held_connection = script.hold_connection(leader, follower)
     await script.wait_for_updates()
-    # Make `follower` acknowledge newer entries: with a minority isolated, every commit needs it. This works only if the
-    # leader bypasses the stalled connection and uses another one.
+    # Isolate a minority, so that every commit needs an acknowledgement from `follower`. One connection from the leader
+    # to `follower` is stalled, so commits continue only if the leader uses another connection.
     lag = script.isolate(*lagging_nodes)
     await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS, timeout_seconds=1.5 * script.failover_seconds)
     script.pause(leader)

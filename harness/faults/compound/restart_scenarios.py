@@ -49,7 +49,8 @@ async def cut_power_of_followers(script: Script, *, during_sync: bool = False) -
 async def kill_node_again_after_catch_up(script: Script) -> None:
     """Lets a lagging node catch up, kills it again at once, and then makes it the leader.
 
-    This finds snapshots that are wrong, or that are acknowledged before they are on disk.
+    The node is meant to catch up from a snapshot. As the leader, it then shows clients whether that snapshot was wrong,
+    or was acknowledged before it was on disk.
     """
     leader = await script.wait_for_stable_leader()
     node = script.other_nodes(leader)[0]

@@ -72,7 +72,7 @@ class SimulatedControls:
         return self._inject_simple_fault(CLOG, edges=edges, hold=True)
 
     def hold_connection(self, edge: Edge) -> Injection:
-        """Holds back all messages on the link. A simulated link has only one connection, so there is none to choose."""
+        """Holds back the messages of one connection. A simulated link has only one, so the whole link stalls."""
         return self.hold_messages([edge], None)
 
     def delay_messages(self, edges: Sequence[Edge], seconds: float) -> Injection:
@@ -106,8 +106,8 @@ class SimulatedControls:
         )
         active = SimulatedFault(fault, tuple(nodes), [ctx.network.peers[source][target] for source, target in edges])
         fault_type.simulated.inject(ctx, active)
-        # In the simulator, a fault reports whether it took effect only when it is healed. So both verifying and undoing
-        # the fault must call `heal`. `functools.cache` makes the second call reuse the first result.
+        # A simulated fault reports whether it took effect only in the result of `heal`. So `heal` is needed twice: to
+        # undo the fault, and to learn whether it worked. `cache` makes the second call reuse the first result.
         heal_once = cache(lambda: fault_type.simulated.heal(ctx, active))
         return Injection(fault_type.name, heal_once, lambda: any(heal_once().values()) or None)
 
@@ -137,7 +137,7 @@ def _resume_script(ctx: SimulatedFaultContext, active_fault: SimulatedFault) -> 
 def end_simulated_compound_fault(_ctx: SimulatedFaultContext, active_fault: SimulatedFault) -> Evidence:
     """Stops a multi-step fault, and undoes whatever it has left active.
 
-    Returns the list of its steps if the fault took effect, and otherwise an empty dict.
+    Returns {"steps": [...]} if the fault took effect, and otherwise {}.
     """
     active_fault.is_healed = True
     active_fault.saved_state["coroutine"].close()

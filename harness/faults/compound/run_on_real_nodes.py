@@ -1,4 +1,4 @@
-"""Runs the script of a compound fault on processes or containers, in real time."""
+"""Runs the steps of a multi-step (compound) fault on processes or containers, in real time."""
 
 from __future__ import annotations
 
@@ -66,7 +66,8 @@ class RealControls:
         try:
             undo = self._impair_links(pairs, impairment)
         except HostError:
-            # The TCP proxy cannot hold back packets. But it buffers data during a partition, which has the same effect.
+            # The TCP proxy does not support this packet fault, so use a partition instead. The effect is the same,
+            # because the proxy buffers data during a partition and delivers it afterwards.
             return self.block_links(edges)
         return Injection(
             "held messages", undo, lambda: self._verify_links_blocked(self.ctx.partitions.filter_unpartitioned(pairs))
@@ -141,7 +142,7 @@ class RealControls:
         return [(addresses[source], addresses[target]) for source, target in edges]
 
     def _impair_links(self, pairs: Sequence[AddressPair], impairment: Impairment) -> Callable[[], None]:
-        """Adds the impairment, and returns a function that removes it."""
+        """Applies a packet fault, such as a delay, to the links. Returns a function that removes the fault."""
         network = self.ctx.partitions.network
         add_impairment_or_roll_back(network, pairs, impairment)
         return partial(network.remove_impairment, pairs, impairment)
@@ -201,7 +202,10 @@ def try_start_tracking_fsyncs(ctx: FaultContext) -> None:
 
 
 def run_real_compound_fault(compound: CompoundFault, lifecycle: FaultLifecycle, ctx: FaultContext) -> None:
-    """Runs the script and waits for the recovery. The fault ends when that is done, not at its planned time."""
+    """Runs the steps of a multi-step fault, and waits until the cluster has recovered.
+
+    The fault ends only then, whatever its planned end time.
+    """
     controls = RealControls(lifecycle, ctx)
     if reason := _compound_unsupported_reason(compound, controls):
         lifecycle.report_phase(FaultPhase.NOT_REACHED, reason=reason)

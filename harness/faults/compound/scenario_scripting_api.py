@@ -35,7 +35,8 @@ START_TIMEOUT_SECONDS = 10.0
 # A failover is assumed to take this long until the run has observed one.
 ASSUMED_FAILOVER_SECONDS = 0.8
 
-# These delays are fractions of the time that a leader failover takes, usually two or three election timeouts.
+# These delays are fractions of the time that a leader failover takes. A failover usually takes two or three election
+# timeouts.
 SLOW_LINK_SHARE = 0.04
 DELAY_STEP_SHARE = 0.12
 
@@ -153,7 +154,8 @@ class Script:
     async def _wait_for_progress(self, condition: Callable[[], bool], timeout_seconds: float) -> bool:
         """Waits until the condition holds, and returns False after a timeout.
 
-        The condition may depend only on how many updates were acknowledged, and on which nodes are serving.
+        The wait is woken up when an update is acknowledged or a node starts to serve. So the condition must depend only
+        on those two things.
         """
         controls = self.controls
         deadline = controls.now_seconds() + timeout_seconds
@@ -188,8 +190,9 @@ class Script:
         claimants = [
             node for node in responsive_nodes if terms[node] and (node, terms[node]) not in self._obsolete_claims
         ]
-        # Remember each (leader, term), so that a deposed leader that still claims that term can be ignored later. Do
-        # not remember term 1, because a store without terms reports 1 for every leader.
+        # Remember each (leader, term), so that a deposed leader that still claims that term can be ignored later. Skip
+        # term 1, because a store without terms always reports 1. A reelected leader of that store would be mistaken for
+        # a deposed one.
         self._claims.update((node, terms[node]) for node in claimants if terms[node] > 1)
         return max(claimants, key=terms.__getitem__, default=None)
 
@@ -212,9 +215,11 @@ class Script:
         return leader
 
     async def wait_for_stable_leader(self) -> str:
-        """Returns a leader that has kept its role for some updates. Raises `NoLeaderError`.
+        """Returns a node that has stayed the leader while several updates were acknowledged.
 
-        A node that returns from an earlier fault often causes one more election, which would disrupt the script.
+        A node that returns from an earlier fault often causes one more election, which would disrupt the steps that
+        follow. If the leader keeps changing, the latest leader is returned. Raises `NoLeaderError` if no leader appears
+        in time.
         """
         leader = await self.wait_for_leader()
         for _ in range(MAX_STABILITY_CHECKS):
@@ -325,10 +330,11 @@ class Script:
         )
 
     async def delay_responses(self, leader: str, step_count: int) -> ActiveInjection:
-        """Delays the messages to the leader more and more, in steps that are too small to make the leader step down."""
+        """Gradually increases the delay of the messages to the leader. A sudden long delay would make it step down."""
         step_seconds = DELAY_STEP_SHARE * self.failover_seconds
         undos = ExitStack()
-        # The delay is not verified, because waiting for a delayed test packet would hold up the next steps.
+        # Do not measure whether the messages really are delayed. That would mean waiting for a delayed packet, which
+        # would hold up the rest of the fault.
         active = self.track_injection(
             Injection("growing delay", undos.close, lambda: None),
             f"began to delay messages to {leader}, by up to {step_count * step_seconds * 1000:.0f} ms",
@@ -375,15 +381,16 @@ class Script:
         return f"from {sources} to {targets}"
 
     async def promote(self, node: str) -> bool:
-        """Makes `node` the leader, because in many stores clients see only the leader's state.
+        """Tries to make `node` the leader, and returns whether that worked.
 
-        For example, suppose that n2 leads, and n1 should take over:
+        This exposes the node's data, because in many stores clients see only the leader's state. For example, if n2
+        leads and n1 should take over:
 
-        1. n3 is isolated, and misses a few updates. Nodes that are already isolated are used for this step.
-        2. n2 is isolated, and n3 is reconnected. n2 stays isolated until the fault ends or calls `undo_all`.
+        1. n3 is isolated, unless it already is, and misses a few updates.
+        2. n2 is isolated, and n3 is reconnected.
         3. Only n1 can win the election, because n3's log is behind.
 
-        Returns whether `node` has become the leader. Raises `NoLeaderError` if no node has.
+        n2 is still isolated when this returns. Raises `NoLeaderError` if no node is elected.
         """
         isolated = self._list_isolated_nodes()
         leader = await self.wait_for_leader(self.other_nodes(*isolated))

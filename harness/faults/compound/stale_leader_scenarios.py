@@ -1,4 +1,4 @@
-"""Defines compound faults that keep a replaced leader believing that it still leads, while clients read from it."""
+"""Defines multi-step faults in which clients read from an old leader that does not know that it was replaced."""
 
 from __future__ import annotations
 
@@ -8,8 +8,9 @@ from splitbrain.harness.faults.compound.scenario_scripting_api import FEW_UPDATE
 # The new leader commits this many updates, which changes most keys and so makes the old leader's data stale.
 OVERWRITING_UPDATES = 15
 ROLLBACK_SECONDS = 60.0
-# The leader must keep receiving responses even after it has been replaced, so they are delayed by more than a failover
-# takes. The delay grows in this many small steps, because a sudden jump would make the leader step down.
+# The followers' responses are delayed for longer than a failover takes, so that the old leader still receives them
+# after it was replaced. The delay grows in this many small steps. A sudden jump would leave the leader without
+# responses for so long that it would step down.
 DELAY_STEP_COUNT = 14
 
 # The next two durations are fractions of a leader failover, which usually takes two or three election timeouts.

@@ -47,7 +47,10 @@ class BridgeNetwork:
     """Implements `LossyNetwork` for a bridge in the network namespace of this process."""
 
     def __init__(self, table_name: str, bridge: str, host_addresses: Sequence[str]) -> None:
-        """Creates the partition table and adds `host_addresses` to the bridge. Raises `HostError`."""
+        """Creates the nftables table that blocks links, and adds `host_addresses` to the bridge.
+
+        Raises `HostError` if either step fails.
+        """
         self.mechanism = f"drop in table bridge {table_name} of the kernel's packet filter"
         self._table_name = table_name
         self._partition_table = create_partition_table(table_name)

@@ -33,7 +33,8 @@ from splitbrain.harness.net.netns.nftables_expressions import (
 IP_PROTOCOL_OFFSET = 9
 TCP_FLAGS_OFFSET = 20 + 13
 TH_PUSH = 0x08
-# At most this many packets can be let through before responses start to be dropped. One operation needs far fewer.
+# A caller can ask to let some packets through before the dropping of responses begins. Their number is capped at this
+# value, which is far more than one operation needs.
 MAX_ALLOWED_PACKETS = 10_000
 
 # This matches TCP segments with the PSH flag. The last segment of every write carries that flag, so dropping these

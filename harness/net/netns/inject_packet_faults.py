@@ -74,17 +74,18 @@ class ImpairmentController:
         self._table_name = table_name
         self._bridge = bridge
         self._has_host_addresses = has_host_addresses
-        # Each daemon gets a new port name, because the kernel frees the name of the previous port only after a while.
+        # These numbers give each new daemon's network interface a fresh name. Reusing a name could fail, because the
+        # kernel frees the old name only after a while.
         self._port_numbers = itertools.count(1)
-        # The daemon keeps running after the first impairment, so that later faults need not wait for it to start.
+        # The daemon is started for the first packet fault. It then keeps running, so that later faults start sooner.
         self._daemon: subprocess.Popen[bytes] | None = None
-        # This nftables table sends the packets of faulty links to the daemon that delays or drops them. Every packet on
-        # the bridge has to pass its rule, so the table is deleted whenever no link needs it.
+        # This nftables table sends the packets of faulty links to the daemon that delays or drops them. The table is
+        # deleted whenever no link needs it, because the kernel checks every packet on the bridge against the table.
         self._table: AddressPairTable | None = None
         self._hooked_ports: set[str] = set()
         self._impairments: dict[AddressPair, list[Impairment]] = {}
-        # Traffic between these address pairs goes through the daemon. A pair stays in the set after its fault ends,
-        # until the daemon has sent all of its queued packets.
+        # Traffic between these address pairs goes through the daemon that delays or drops packets. After a fault ends,
+        # a pair stays in this set until the daemon has no packets queued for that pair.
         self._diverted_pairs: set[AddressPair] = set()
         self._has_draining_pairs = threading.Event()
         self._lock = threading.RLock()
@@ -113,8 +114,7 @@ class ImpairmentController:
     def _discard_impairment(self, pairs: Collection[AddressPair], impairment: Impairment) -> None:
         for pair in pairs:
             impairments = self._impairments.get(pair, [])
-            # The packet fault may never have been added, because callers clean up even after `add_impairment` has
-            # failed.
+            # Tolerate a packet fault that is not in the list. Callers try to remove a fault even if adding it failed.
             if impairment in impairments:
                 impairments.remove(impairment)
             if not impairments:
@@ -160,10 +160,10 @@ class ImpairmentController:
             self._table = None
 
     def _send_impairments_to_daemon(self) -> set[AddressPair]:
-        """Tells the daemon which packet faults each link has now.
+        """Sends each link's current packet faults to the daemon that delays or drops packets.
 
-        Returns the daemon's reply: the links that can bypass it again, because they have no faults or queued packets
-        left.
+        Returns the links that no longer need the daemon, because they have no faults or queued packets left. Raises
+        `HostError` if the daemon does not reply.
         """
         links = [(*pair, self._impairments.get(pair, [])) for pair in self._diverted_pairs]
         try:
@@ -212,12 +212,12 @@ class ImpairmentController:
             ports = {port for port in all_ports if not port.startswith(DAEMON_INTERFACE_NAME)}
             new_ports = sorted(ports - self._hooked_ports)
             self._table.add_chains([NftablesChain(port, NF_NETDEV_INGRESS, port) for port in new_ports])
-            # Replace the whole set, so that removed bridge ports are forgotten. The kernel deletes a port's nftables
-            # chain along with the port. So a new port with the same name must get a new chain.
+            # Forget the bridge ports that no longer exist, because the kernel has deleted their nftables chains. If a
+            # port with the same name appears later, it then counts as new and gets a new chain.
             self._hooked_ports = ports
 
     def max_delay_seconds(self, pairs: Iterable[AddressPair]) -> float:
-        """Returns the longest time for which the impairments may delay a packet of any of the pairs."""
+        """Returns the longest delay that the active faults can add to a packet on any of these links."""
         with self._lock:
             delays = [sum(map(_max_impairment_delay_seconds, self._impairments.get(pair, ()))) for pair in pairs]
         return max(delays, default=0.0)

@@ -102,7 +102,8 @@ TYPE_BITS = 6
 ADDRESS_PAIR_KEY_TYPE = TYPE_IPADDR << TYPE_BITS | TYPE_IPADDR
 
 FAMILY_NUMBERS = {"netdev": NFPROTO_NETDEV, "bridge": NFPROTO_BRIDGE}
-# This priority puts the rules ahead of connection tracking, so that they also apply to established connections.
+# This priority runs the rules before connection tracking. So they apply to every packet, including those of established
+# connections.
 CHAIN_PRIORITY = NF_IP_PRI_RAW
 # A rule needs this id to refer to a set that is created in the same transaction.
 PAIR_SET_ID = 1

@@ -108,8 +108,8 @@ class NetworkProber:
     def _open_temporary_sockets(self, pairs: Collection[AddressPair]) -> Iterator[dict[str, socket.socket]]:
         """Opens a new socket at each IP address in `pairs`, for the duration of a `with` block.
 
-        Addresses whose node is gone are skipped. Slow measurements use these sockets, because using the permanent ones
-        would make all other probes wait.
+        Addresses whose node is gone are skipped. A slow measurement needs its own sockets. If it used the shared ones,
+        all other connectivity checks would have to wait for it.
         """
         addresses = {address for pair in pairs for address in pair}
         with self._lock:

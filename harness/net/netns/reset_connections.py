@@ -66,7 +66,7 @@ def _destroy_socket(netlink: NetlinkSocket, family: int, socket_id: bytes) -> No
 
 
 def _encode_socket_address(family: int, ipv4_address: str) -> bytes:
-    """Returns the 16 bytes with which sock_diag reports an IPv4 address for a socket of the given family."""
+    """Encodes an IPv4 address in the 16-byte format of the kernel's sock_diag interface, which depends on `family`."""
     if family == socket.AF_INET6:
         return socket.inet_pton(socket.AF_INET6, f"::ffff:{ipv4_address}")
     return socket.inet_aton(ipv4_address) + bytes(12)

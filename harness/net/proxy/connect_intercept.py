@@ -65,8 +65,9 @@ class ConnectListener(SeccompListener):
             if address is None or b"TCP" not in os.getxattr(f"/proc/{call.thread_id}/fd/{fd}", "system.sockprotoname"):
                 return ConnectCall(call)
         except PermissionError:
-            # The caller's memory is not readable, so only the size of the connect() address is known. If that size
-            # rules out an IPv4 or IPv6 address, the connect() needs no redirection and may proceed.
+            # The memory of the process that called connect() is not readable, so only the size of the target address is
+            # known. If that size rules out an IP address, the connection need not go through the proxy, and may
+            # proceed.
             if sockaddr_bytes not in {SOCKADDR_IN_BYTES, SOCKADDR_IN6_BYTES, SOCKADDR_STORAGE_BYTES}:
                 return ConnectCall(call)
             self.fail_call(call, errno.EACCES)
@@ -77,7 +78,7 @@ class ConnectListener(SeccompListener):
         return ConnectCall(call, address, int.from_bytes(sockaddr[SIN_PORT_FIELD], "big"))
 
     def redirect_to_port(self, connect: ConnectCall, port: int) -> None:
-        """Overwrites the target port in the caller's memory, and lets the kernel execute the call."""
+        """Lets an intercepted connect() proceed, after changing its target port in the calling process's memory."""
         _, sockaddr_pointer, *_ = connect.call.arguments
         with contextlib.suppress(ProcessLookupError), self.open_caller_memory(connect.call, os.O_RDWR) as memory_fd:
             os.pwrite(memory_fd, port.to_bytes(2, "big"), sockaddr_pointer + SIN_PORT_FIELD.start)
@@ -91,7 +92,7 @@ def _parse_ipv4_address(sockaddr: bytes) -> str | None:
     family = int.from_bytes(sockaddr[SA_FAMILY_FIELD], sys.byteorder)
     if family == socket.AF_INET:
         return socket.inet_ntoa(sockaddr[SIN_ADDR_FIELD])
-    # The JVM connects to IPv4 addresses from IPv6 sockets, with IPv4-mapped addresses.
+    # Also accept IPv4-mapped IPv6 addresses, because the JVM uses them to connect to IPv4 hosts.
     if family == socket.AF_INET6 and sockaddr[SIN6_ADDR_FIELD].startswith(IPV4_MAPPED_PREFIX):
         return socket.inet_ntoa(sockaddr[SIN6_ADDR_FIELD].removeprefix(IPV4_MAPPED_PREFIX))
     return None

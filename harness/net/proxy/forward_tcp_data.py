@@ -36,9 +36,10 @@ class ResponseDropper:
         self._remaining_chunks = allowed_chunks
 
     def should_withhold_chunk(self, chunk: Chunk) -> bool:
-        """Returns False for the first `allowed_chunks` chunks of data, and True for all later ones.
+        """Returns whether to hold a chunk of data back instead of forwarding it to the receiver.
 
-        The end of a stream and a connection reset always pass, and are not counted.
+        The first `allowed_chunks` chunks are forwarded. The end of a stream and a connection reset are always
+        forwarded, and are not counted.
         """
         if not chunk:
             return False
@@ -57,7 +58,8 @@ class ProxyLink:
         self.is_fault_free = True
         # This counts how often the current partition has blocked data or a connection attempt on this link.
         self.blocked_count = 0
-        # This counts the chunks of data sent on this link. It is reset whenever the link starts to drop responses.
+        # This counts the chunks of data on this link since it began to drop responses. The count is reported when that
+        # fault ends.
         self.response_chunk_count = 0
         self.open_streams: set[RelayStream] = set()
         self.stalled_streams: set[RelayStream] = set()

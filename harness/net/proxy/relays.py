@@ -264,7 +264,8 @@ class RelayNetwork:
     def drop_responses(self, pairs: Iterable[AddressPair], allowed_packets: int) -> None:
         """Holds back the data on these links, so that clients get no responses; see `LossyNetwork.drop_responses`.
 
-        The proxy cannot see packets, so `allowed_packets` is the number of socket reads that still pass.
+        The first `allowed_packets` chunks of data are still forwarded. A chunk is the result of one socket read,
+        because the proxy cannot see packets.
         """
         if self._pairs_dropping_responses:
             raise OSError(errno.EBUSY, "responses are already being dropped")
@@ -297,9 +298,9 @@ class RelayNetwork:
 
         Creates the relay if needed. Raises `OSError` if the real target refuses connections.
         """
-        # `port` may already be the port of a relay, so translate it back to the real port. This happens because
-        # redirecting a connect() changes the port in the program's memory. The program may then reuse that port, or
-        # tell other nodes about it.
+        # If `port` is one of the proxy's own ports, translate it back to the real port. A program can learn a proxy
+        # port, because redirecting a connect() overwrites the port in the program's memory. The program may then reuse
+        # that port, or tell other nodes about it.
         port = self._target_ports_by_relay_address.get((target, port), port)
         relay = self._relays.get((source, target, port))
         if relay is None:
@@ -312,7 +313,7 @@ class RelayNetwork:
         return relay.listen_address[1]
 
     def probe_connection(self, source: str, target: str, port: int, on_result: Callable[[bool], object]) -> None:
-        """Calls `on_result` with whether a program at `source` could promptly connect to the target's port."""
+        """Tests whether `source` can connect to the target's port in time, and passes True or False to `on_result`."""
         try:
             relay_port = self.prepare_relay_port(source, target, port)
         except OSError:

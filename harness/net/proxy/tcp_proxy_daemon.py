@@ -73,11 +73,12 @@ class ProxyDaemon(ReapingRpcServer):
         self._relays = RelayNetwork(self.loop)
         self._subnet_prefix = subnet_prefix
         self._open_file_limits = open_file_limits
-        # This set holds the IP addresses at which a program was started. Probes skip all other addresses.
+        # This set holds the IP addresses at which the daemon has started a process. Connectivity checks skip all other
+        # addresses.
         self._existing_addresses: set[str] = set()
 
     def self_test_and_serve(self) -> None:
-        """Reports whether connections can be redirected here, and if so, serves calls until the harness exits."""
+        """Tells the harness whether the kernel lets connections be redirected. If so, serves the harness's requests."""
         try:
             self._redirect_test_connection()
         except OSError as error:
@@ -221,8 +222,8 @@ def main() -> int:
             os.kill(os.getpid(), -exit_status)
         return exit_status
     die_with_parent(parent_pid)
-    # This process redirects connections by writing to a node's memory. Linux's Yama module allows that only for its own
-    # descendants. Becoming a subreaper keeps a node its descendant even if the node daemonizes.
+    # This process redirects connections by writing to a node's memory. Linux's Yama module lets a process write only to
+    # the memory of its descendants. As a subreaper, this process stays a node's ancestor even if the node daemonizes.
     become_subreaper()
     raise_file_limit()
     ProxyDaemon(control_socket, subnet_prefix, open_file_limits).self_test_and_serve()
