@@ -168,8 +168,8 @@ def find_first_error(lines: Sequence[str]) -> str | None:
         return _join_error_message_lines(lines, crash)
     fatal = [index for index in last if FATAL_LEVEL.search(lines[index])]
     errors = [index for index in last if ERROR_LEVEL.search(lines[index])]
-    # The node may have logged harmless errors before the one that killed it. An error that is directly followed by an
-    # exception is more likely to be the fatal one, so those errors are tried first.
+    # Choose the log line that most likely explains the exit. A line marked as fatal is the best choice. If there is
+    # none, prefer an error line that has an exception on the next line, because other error lines may be harmless.
     with_exception = [index for index in errors if index + 1 < len(lines) and EXCEPTION_LINE.match(lines[index + 1])]
     messages = [_join_error_message_lines(lines, index) for index in fatal or (*with_exception, *errors)]
     # Prefer an error that is not about the network. Nodes routinely log network errors about peers, without exiting.

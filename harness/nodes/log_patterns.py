@@ -21,8 +21,9 @@ class LogPattern:
     # This regex matches an error's whole text, such as a panic with its stack trace, from the start of its first line.
     # The error message is the regex group `error`, or the first line if there is no such group.
     report: re.Pattern[str]
-    # This regex finds the name of the failing function or file in an error's stack trace. The search starts where the
-    # group `stack` of `report` has matched. Without such a group, it starts at the error's first line.
+    # This regex extracts the name of the failing function or file from a stack trace. It searches the log from the
+    # error's first line. If the regex `report` above has a group named `stack`, the search starts at that group
+    # instead.
     frame: re.Pattern[str] | None
     # `may_be_deliberate` is true if this kind of crash is not always a bug. For example, a program may abort on purpose
     # because it cannot start, or because it expects a supervisor to restart it.
@@ -64,8 +65,9 @@ PYTHON_BUGS = (
 )
 PYTHON_STACK = r"Traceback \(most recent call last\):\n(?: .*\n)+"
 PYTHON_CHAIN = r"\n\n(?:During handling of the above exception|The above exception was the direct cause).*\n\n"
-# In a chain of Python exceptions, only the last one is examined. An earlier exception, such as a KeyError, may have
-# been expected and handled. An AssertionError counts as a bug anywhere in the chain.
+# Python prints a chain of exceptions if one is raised while another is being handled. An AssertionError is a bug
+# anywhere in such a chain. Any other exception counts only if it is the last one, because a correct program may catch a
+# KeyError, for example, and raise a different error.
 PYTHON_ERROR = rf"AssertionError\b.*|(?:{PYTHON_BUGS})\b.*(?!.*{PYTHON_CHAIN})"
 PYTHON_TRACEBACK = rf"(?:{PYTHON_STACK}\S.*{PYTHON_CHAIN})*?(?P<stack>{PYTHON_STACK})(?P<error>{PYTHON_ERROR})"
 # `PYTHON_FRAME` matches the innermost frame of a Python traceback, which is the last one.

@@ -43,8 +43,8 @@ CLOCK_CODE = bytes.fromhex(
 SKEWS_OFFSET = 256
 REPLACEMENT_OFFSETS = {"__vdso_clock_gettime": 0, "__vdso_gettimeofday": 0x82, "__vdso_time": 0xC5}
 SYSCALL_INSTRUCTION = b"\x0f\x05"
-# `CLOCK_CODE` is the machine code that is patched into the process. It gets the true time with a system call, and then
-# applies the skew. A thread that is paused at this offset in the code is between those two steps.
+# The patched clock code first gets the true time with a system call, and then adds the skew. This offset is the
+# position right after the system call. It is used to recognize paused threads that have not added the skew yet.
 AFTER_SYSCALL_OFFSET = CLOCK_CODE.index(SYSCALL_INSTRUCTION) + len(SYSCALL_INSTRUCTION)
 
 NR_CLOCK_GETTIME = "228"  # /proc/PID/syscall shows the system call's number in this form.
@@ -82,8 +82,8 @@ class ClockBusyError(HostError):
 def pause_before_retry(failed_attempts: int) -> None:
     """Sleeps before the next attempt to change a process's clock. Each failed attempt makes the sleep longer.
 
-    An attempt fails if a thread is in the middle of reading the clock. The sleep lets that thread finish. On a busy
-    machine the thread may wait long for a CPU, so a short sleep may not be enough.
+    A clock cannot be changed while a thread is reading it, so the sleep gives that thread time to finish. The sleep
+    grows because on a busy machine, the thread may first have to wait for a CPU.
     """
     time.sleep(failed_attempts * RETRY_PAUSE_STEP_SECONDS)
 
@@ -174,10 +174,11 @@ class ProcessClocks:
             self._write_memory(vdso_start + symbol_offsets[symbol], JMP_REL32_OPCODE + struct.pack("<i", distance))
 
     def _set_aside_readers_in_syscall(self) -> None:
-        """Removes the threads that are paused in clock_gettime(2) from the threads that prevent a clock change.
+        """Allows a clock change although some threads are paused inside the system call clock_gettime(2).
 
-        Normally, the clock is not changed while a thread is reading it. But if a process polls the clock in a loop,
-        some thread is nearly always in this system call. The clock could then hardly ever be changed.
+        Normally, a thread that is reading the clock blocks any change. But a process that polls the clock in a loop
+        nearly always has a thread in this call, so its clock could hardly ever be changed. Ignoring such a thread is
+        safe, because `_write_skew` overwrites the result of its call with the current time.
         """
         for task, address in list(self._program_counter_by_reader.items()):
             if address != self._code_address + AFTER_SYSCALL_OFFSET:
@@ -187,9 +188,9 @@ class ProcessClocks:
                 continue
             del self._program_counter_by_reader[task]
             reading = PendingReading(int(fields[1], 16), int(fields[2], 16))
-            # The thread fetched the true time before it was paused, and will apply the new skew when it resumes. A new
-            # skew on an old time could make the clock seem to go backwards. So remember the call, and let `_write_skew`
-            # replace its result with the current time.
+            # Remember where this thread's clock_gettime(2) call stores its result, so that `_write_skew` can overwrite
+            # it with the current time. Otherwise, the thread would resume with a time from before the pause, and apply
+            # the new skew to it. Its clock could then appear to go backwards.
             if reading.clock_id in SKEWED_CLOCKS:
                 self._pending_readings.append(reading)
 
@@ -248,11 +249,12 @@ class ProcessClocks:
         nanoseconds until the real time catches up. Call the method again after that time. A result of 0 means that the
         reset is complete.
         """
-        # If the fake clock is behind, timed waits return at once, and threads read the clock nonstop. Waiting until no
-        # thread is reading the clock could then take very long.
+        # Normally, the clock is changed only while no thread is reading it. That may hardly ever happen if the fake
+        # clock is behind. The kernel then sees the process's deadlines as already past, so threads wake up at once and
+        # read the clock nonstop.
         #
-        # So ignore threads that have fetched the true time but have not applied the skew yet. This is safe only if the
-        # fake clock was never ahead. Otherwise, those threads could see time go backwards.
+        # So also allow the reset while a thread has fetched the true time, but has not added the skew yet. Do this only
+        # if the fake clock was never ahead, because otherwise that thread could see time go backwards.
         allowed_address = None
         if self.read_skew(CLOCK_MONOTONIC).is_never_ahead:
             allowed_address = self._code_address + AFTER_SYSCALL_OFFSET

@@ -143,9 +143,9 @@ def await_node_exit(program_pid: int) -> int:
     is_terminating = signal.getsignal(signal.SIGTERM) == signal.SIG_IGN
     if not wait_status or is_terminating:
         with Suppress(ChildProcessError):
-            # Rename this process, to show the harness that the node's main program has ended. Then wait for the node's
-            # other processes, because one of them may be the server. If the node's port stays closed, the harness
-            # concludes that the server is dead, and ends this wait with SIGHUP.
+            # The main program has ended, but the server may still be running as a daemon, so wait for all other
+            # processes. Rename this process first, which tells the harness to check the node's port. If the port stays
+            # closed, the server is dead, and the harness ends this wait with SIGHUP.
             signal.signal(signal.SIGHUP, stop_waiting_for_children)
             _libc.prctl(PR_SET_NAME, PROGRAM_ENDED_NAME.encode())
             while True:

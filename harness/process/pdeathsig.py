@@ -1,9 +1,11 @@
-"""Executes a program that the kernel kills when its parent dies; see PR_SET_PDEATHSIG in prctl(2).
+"""Starts a program so that the kernel kills it when its parent dies.
 
     python -I -S pdeathsig.py PARENT_PID PROGRAM ARGUMENTS...
 
-The setting survives execve(2). It is made in this wrapper, because running Python code between fork and exec is unsafe
-in a harness with many threads. This file must import only the standard library: every start of a node waits for it.
+This wrapper sets PR_SET_PDEATHSIG with prctl(2) and then executes the program, which inherits the setting. The harness
+cannot do this itself between fork and exec, because running Python code there is unsafe in a process with many threads.
+
+Import only the standard library here, because slow imports would delay every start of a node.
 """
 
 import ctypes

@@ -95,9 +95,9 @@ def start_forked_child(main: MainFunction, stdio_fds: Sequence[int], prepare: Ca
     read_fd, write_fd = os.pipe()
     with open(read_fd, "rb", buffering=0) as error_reader:
         with open(write_fd, "wb", buffering=0) as error_writer:
-            # Only the main thread may fork. If another thread forked, the child would have no main thread, so Python
-            # would free that thread's socket objects. Freeing a socket closes its file descriptor number, which the
-            # child may have reused for another file.
+            # Fork only from the main thread. A child process keeps only the thread that forked it. If the main thread
+            # were missing in the child, Python would free the main thread's sockets, and so close their file
+            # descriptors. By then, the child may be using the same descriptor numbers for other files.
             pid = os.fork()
             if not pid:
                 try:

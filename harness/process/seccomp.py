@@ -83,8 +83,8 @@ SYNC_SYSCALLS: dict[str, FlagCondition | None] = {
 FILE_CHANGE_SYSCALLS: dict[str, FlagCondition | None] = {
     **dict.fromkeys(("creat", "mkdir", "mkdirat", "link", "linkat", "rename", "renameat", "renameat2")),
     **dict.fromkeys(("unlink", "unlinkat", "rmdir", "truncate", "ftruncate", "fallocate")),
-    # O_DSYNC is repeated from `SYNC_SYSCALLS`, because these two entries replace the entries for "open" and "openat"
-    # when both dicts are merged.
+    # These two entries must also include O_DSYNC. This dict is merged over `SYNC_SYSCALLS`, which has the same two
+    # keys. Without the flag here, opening a file with O_DSYNC would no longer be intercepted.
     "open": FlagCondition(1, os.O_CREAT | os.O_TRUNC | O_DSYNC),
     "openat": FlagCondition(2, os.O_CREAT | os.O_TRUNC | O_DSYNC),
 }

@@ -1,14 +1,17 @@
-"""Starts a program under a seccomp filter with user notification. `seccomp.py` builds the filter and listens to it.
+"""Starts a program under a seccomp filter, so that the harness can intercept the program's system calls.
 
     python -I -S seccomp_launcher.py SOCKET PROGRAM ARGUMENTS...
 
-SOCKET is the path of a Unix socket, or `-` for standard input. The launcher receives the filter on that socket. It
-sends back the listener's file descriptor, or the error if the kernel rejects the filter. The program starts either way.
+SOCKET is the path of a Unix socket, or `-` for standard input. The steps are:
 
-This file runs at every start of a node, also in containers. So it imports only those modules of the standard library
-that load fast: `socket`, `signal` and `typing` would double its run time.
+1. The harness builds a filter (`seccomp.py`) and sends it over the socket.
+2. This launcher installs the filter, and gets a file descriptor on which the kernel reports the intercepted calls.
+3. The launcher sends that descriptor to the harness, or an error message if the kernel has rejected the filter.
+4. The launcher executes the program, even after such an error.
 """
 
+# This file runs at every start of a node, also in containers, so it imports only fast modules of the standard library.
+# Importing `socket`, `signal` and `typing` would make the launcher take twice as long.
 import _signal as signal  # type: ignore[import-not-found]
 import _socket as socket
 import ctypes

@@ -15,9 +15,9 @@ from pathlib import Path
 
 from splitbrain.harness.process.node_init_process import PROGRAM_ENDED_NAME, list_descendants
 
-# These signals are sent to a process and to all of its descendants, because a stopped or killed process cannot forward
-# them. Any other signal, such as SIGTERM, is sent only to the topmost process's group, which can forward the signal
-# itself.
+# These signals are sent to every process in the tree, because a stopped or killed parent cannot pass them on to its
+# children. Other signals, such as SIGTERM, go only to the process group of the tree's root. The root process can
+# forward them itself.
 SIGNALS_FOR_WHOLE_TREE = {signal.SIGSTOP, signal.SIGCONT, signal.SIGKILL}
 
 # The letters are the thread states of proc_pid_stat(5). None means that the thread no longer exists.

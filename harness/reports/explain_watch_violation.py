@@ -1,7 +1,7 @@
-"""Explains a violation in a watch (a stream of changes, as in etcd). Lists the faults during the watch's lifetime.
+"""Explains a violation in a watch (a stream of changes, as in etcd) by listing the faults while it was open.
 
-Watches need their own explanation. For a read, "the node was partitioned" explains a stale result. But a watch is
-allowed to lag behind, and a partitioned node may keep serving it.
+The explanations for stale reads do not fit here. A report blames a stale read on a node that responded although it was
+partitioned. But a watch is allowed to lag behind, so a partitioned node does nothing wrong by serving it.
 """
 
 from __future__ import annotations

@@ -75,10 +75,11 @@ class TileRow(msgspec.Struct, frozen=True):
 
     @property
     def kinds_by_aim(self) -> dict[str, dict[str, Tile]]:
-        """Groups the faults in this row by the node or group of nodes that they target.
+        """Groups the faults in one row of the coverage grid by the node or group of nodes that they target.
 
-        For example, `kill:cache:one` is stored as `result["cache"]["one"]`. `kill:leader` names no particular node or
-        group, so it is stored as `result[""]["leader"]`.
+        A fault's name has the form `type:target:variant`. For example, `kill:cache:one` kills one node of the group
+        "cache", and is stored as `result["cache"]["one"]`. The target is optional: `kill:leader` is stored as
+        `result[""]["leader"]`.
         """
         groups: dict[str, dict[str, Tile]] = {}
         for tile in self.tiles:

@@ -1,10 +1,11 @@
-"""Finds faults on other nodes that may explain a node's response, in a store with several groups of nodes.
+"""Finds faults on other nodes that may explain a node's wrong response, such as a crash of the node's database.
 
-A backend is a group that accepts connections only from other nodes, such as a database or a cache. The rules are:
+A fault can explain a response only if it hit a node that the responding node depends on. In a store with several groups
+of nodes, the dependencies are:
 
-- Every node depends on all backends.
-- A node depends on the other nodes of its own group, unless the group has no leader and the store has a backend. For
-  example, web servers that keep their state in a database do not depend on each other.
+- Every node depends on all backends. A backend is a group that serves only other nodes, such as a database or a cache.
+- Nodes of the same group normally depend on each other. The exception is a leaderless group in a store with a backend,
+  such as web servers that keep their state in a database.
 - A node does not depend on other groups that serve clients, such as other shards.
 """
 
@@ -27,10 +28,11 @@ class BackendOutage(NamedTuple):
 
 
 def list_unreachable_required_peers(run: RunFiles, node: str, unreachable_peers: Collection[str]) -> list[str]:
-    """Returns the unreachable peers without which `node` could not respond correctly.
+    """Returns the peers that `node` needs for a correct response, but cannot reach.
 
-    A node needs a majority of each group of nodes that it depends on, such as its own shard or its database. If at
-    least half of such a group is unreachable, the group's unreachable nodes are returned.
+    A node needs a majority of each group that it depends on, such as its own shard or its database. For example, in a
+    shard of three nodes, one unreachable peer does not matter and is not returned. If two are unreachable, both are
+    returned.
     """
     has_backend = any(_is_backend(role) for role in run.roles)
     groups = [

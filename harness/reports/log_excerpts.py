@@ -178,10 +178,10 @@ def _weigh_by_keywords(file: str, text: str) -> float:
 
 
 def _rank_line_groups(groups: list[list[LogLine]], points: Collection[PointOfInterest]) -> list[LogLine]:
-    """Picks one line from each group of similar log lines, and sorts them with the most relevant line first.
+    """Returns one line from each group of similar log lines, with the most relevant line first.
 
-    Routine lines are included only if they are close in time to the violation. A line is not routine if it is rare and
-    mentions an error or a change of state, or if it shows a value that a client wrote.
+    Two kinds of line are always kept: lines that show a value that a client wrote, and rarely repeated lines about an
+    error or a change of state. Any other line is kept only if it was logged close to the time of the violation.
     """
     lines = [_pick_representative_line(group, points) for group in groups]
     relevant_lines = [

@@ -25,8 +25,9 @@ PHASE_LABELS = {
     "during": "during the faults",
     "after": "after the faults",
 }
-# When writes stop succeeding, the report names the fault that was active then. That fault often starts just after the
-# last successful write. So faults that start up to this many seconds after that write count too.
+# The report names the fault behind the longest write outage. An outage is measured from the last successful write, so
+# the fault that caused it often starts slightly later. A fault may start up to this many seconds into the outage and
+# still be named.
 MAX_FAULT_DELAY_SECONDS = 0.5
 
 

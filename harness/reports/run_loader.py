@@ -228,10 +228,11 @@ def read_run(folder: Path) -> RunFiles:
 
 
 def list_elections(run: RunFiles, role: str | None = None) -> list[NodeInterval]:
-    """Returns one interval per won election, sorted by time. Each interval lasts until the next election is won.
+    """Returns the elections of a run in chronological order, each as the period from that win until the next win.
 
-    A store can have several groups of nodes (roles), such as shards, each with its own elections. `role` selects one
-    group, and None selects all. An election never ends the interval of another group.
+    Some stores have several groups of nodes that each elect their own leader, such as shards. A period then ends only
+    at the next win in the same group. `role` is the name of the group whose elections to return, or None for all
+    groups.
     """
     wins = sorted(run.events_of_kind("leader-elected"), key=lambda event: (event["t"], event.get("term", 0)))
     role_by_node = run.role_by_node

@@ -205,8 +205,9 @@ def select_operations_near_time(
     def distance_from_focus_ns(operation: RecordedOperation) -> int:
         return abs(operation.start_ns - focus_ns)
 
-    # Prefer operations on the key that has the violation. If there are `limit` or more of them, reserve half of the
-    # places for operations on any key. The page then still shows what the other clients were doing.
+    # Only `limit` operations can be drawn, and those on the key with the violation come first. If that key alone would
+    # use up the limit, give half of the limit to operations on any key. The timeline then still shows what the other
+    # clients were doing.
     nearest_count = max(0, limit - len(on_violated_key)) or limit // 2
     nearest = sorted(operations, key=distance_from_focus_ns)[:nearest_count]
     nearest_on_key = sorted(on_violated_key, key=distance_from_focus_ns)[: limit - len(nearest)]

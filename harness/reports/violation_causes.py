@@ -1,7 +1,10 @@
-"""Explains what led to a violation: which nodes were partitioned, paused, deposed or restarted, and still responded.
+"""Writes the sentences in a report that explain what led to a violation.
 
-A store's internal decisions are invisible from outside. Each sentence therefore states only what the run recorded:
-the faults, the leaders, the log lines, and which node responded at which time.
+An example is "n1 was cut off from n2 and n3, and still answered." Other sentences say that a node had been paused,
+deposed or restarted.
+
+The harness cannot see a store's internal decisions. So the explanation uses only what the run recorded: the faults, the
+leaders, the log lines, and which node responded at which time.
 """
 
 from __future__ import annotations
@@ -190,8 +193,8 @@ def _collect_node_causes(
         *_explain_deposed_leader(run, impossible),
         *_explain_disruptions_during(run, impossible),
     ]
-    # If no cause was found, at least name the last write that the response missed. Skip this if a user-defined
-    # invariant was broken, because that response may not have missed any write.
+    # No cause was found, so at least report the last acknowledged write that the wrong result does not reflect. Skip
+    # this if the violation is of a user-defined invariant, which can break without any write being missed.
     if not sentences and not update_causes and not is_user_invariant_violation(run):
         sentences = _explain_last_unobserved_update(impossible, missing_updates)
     if conflicting_read:
@@ -338,11 +341,12 @@ def _explain_deposed_leader(run: RunFiles, impossible: RecordedOperation) -> Ite
 
 
 def _may_be_newly_elected(run: RunFiles, operation: RecordedOperation) -> bool:
-    """Returns whether the node that served an operation was recorded as elected at about the time of the operation.
+    """Returns whether the node that served an operation may have just become the leader, unnoticed by the harness.
 
-    If a store does not report its elections, the harness polls for the leader, and so notices a new leader late. The
-    node may then have been the leader already when it served the operation. Returns False if the store reports its
-    elections.
+    The harness finds the leader by polling, so it notices an election late. For example, a node may serve a read as the
+    new leader, and be recorded as elected only just afterwards. The report must not call that node a deposed leader.
+
+    Returns False if the store reports its own elections, because their times are then exact.
     """
     if run.has_raft_events:
         return False

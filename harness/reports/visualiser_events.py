@@ -112,8 +112,8 @@ def estimate_clock_offset_ns(run: RunFiles, events_by_node: Mapping[str, list[Ra
         for event in events:
             if event.get("kind") == "leader-elected" and (node, event.get("term")) in run_time_ns_by_election:
                 offsets_ns.append(event["t"] - run_time_ns_by_election[node, event.get("term")])
-    # Each offset is a node's timestamp of an election minus the harness's timestamp. The harness may notice an election
-    # late, which makes the offset too small. So the largest offset is the most accurate.
+    # Each election gives one estimate of how far the nodes' clock is ahead of the harness's clock. If the harness
+    # noticed the election late, that estimate is too small. So the largest estimate is the best one.
     return max(offsets_ns, default=None)
 
 

@@ -231,8 +231,9 @@ class ClusterStateTracker:
 
     def _apply_log_append(self, node: DisplayedNode, fields: EventFields) -> Narration:
         first, last, last_term = fields["first"], fields["last"], fields["term"]
-        # A node reports only the term of the last entry that it appended, so the other entries' terms must be guessed.
-        # Take the terms that the run has seen at an entry's index, and pick the highest that is at most `last_term`.
+        # Guess the term of each appended entry, because the node reports only the term of the last one (`last_term`).
+        # For example, suppose that index 7 has held entries of terms 2, 3 and 5 during the run. If `last_term` is 4,
+        # guess 3, which is the highest of these terms that does not exceed 4.
         for index in range(first, last + 1):
             possible_terms = (term for term in self._entry_labels.get(index, ()) if term <= last_term)
             node.term_by_index[index] = max(possible_terms, default=last_term)

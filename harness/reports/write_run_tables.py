@@ -185,10 +185,11 @@ def _label_fault_phases(times_ns: pd.Series[int], faults: list[RecordedFault]) -
 
 
 def _build_availability_table(operations: pd.DataFrame) -> pd.DataFrame:
-    """Counts the completions in each second, per function and for `all` functions.
+    """Returns a table of how many operations completed in each second, and which share of them succeeded.
 
-    A second without completions gets a row too, with an empty `share_ok`. Otherwise an unresponsive store would look
-    like a store that received no requests.
+    Each second has one row per type of operation (`f`), such as read, and a row `all` with the totals. A second in
+    which nothing completed still gets its rows, with no value for the share. Without these rows, an unresponsive store
+    would look as if it had received no requests.
     """
     columns = ["second", "f", *COMPLETION_TYPES, "share_ok"]
     completed = operations[operations["end"].notna()]

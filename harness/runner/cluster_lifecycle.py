@@ -161,10 +161,10 @@ def _plan_first_start_crash(adapter: PreparedAdapter, log: RunLog, search_histor
     """Decides whether a node is crashed during its very first start."""
     if log.plan.cluster not in CLUSTER_OPENERS:
         return FirstStart()
-    # In these cases, crash a node during its first start only if the fault schedule explicitly asks for it:
-    # - The adapter has different commands for the first start and for restarts. After such a crash, it would be unclear
-    #   which command to use.
-    # - The store has several kinds of node (roles), because those nodes wait for each other during their first start.
+    # Two kinds of store are crashed during their first start only if the fault schedule explicitly asks for it. One
+    # kind has different commands for the first start and for restarts, so it would be unclear which to run after the
+    # crash. The other kind has several types of node (roles) that wait for each other at their first start, so one
+    # crash could hold up the rest.
     if search_history is None or adapter.capabilities.uses_first_start or log.plan.roles:
         return plan_crash_during_first_boot(log, None)
     may_crash_nodes = "crash:kill" in allowed_fault_kinds(log.plan).get("crash", ())
@@ -219,8 +219,9 @@ def _drop_unsupported_chaos_faults(
 
     If `search_history` is given, a whole new schedule is planned instead, without the unsupported fault types.
     """
-    # With `search_history`, one unsupported fault leads to a whole new schedule, which may use any allowed fault type.
-    # So check all allowed types then, and not only the types in the current schedule.
+    # Decide which fault types to check for support on this machine. Without `search_history`, faults are only removed
+    # from the schedule, so the scheduled types are enough. With it, the schedule may be planned again from any allowed
+    # type, so all allowed types must be checked.
     fault_types = log.fault_types if search_history is None else allowed_fault_kinds(log.plan)
     unsupported_faults = _find_unsupported_faults(cluster, fault_types)
     if not unsupported_faults:

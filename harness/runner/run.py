@@ -129,8 +129,9 @@ def run_scenario(
     coverage = None
     if search_history is not None and log.fault_steps:
         search_history, coverage = _add_run_to_search(log, analysis, metadata, search_history, folder, progress)
-        # Take the tested crashes from the updated history of all runs. This run's crashes count as tested only if the
-        # run got through its final checks or found a violation.
+        # The results list the file system calls at which a crash has been tested. Take that list from the record of all
+        # runs so far, which has just been updated. The record counts this run's crashes only if the run finished its
+        # final checks or found a violation.
         crash_points = search_history.crash_points
     log.crash_points = summarize_crash_points(crash_points, log.crash_visits)
     if report == "unless-pass":

@@ -94,10 +94,10 @@ def allowed_fault_kinds(plan: Plan, unavailable_types: Collection[str] = ()) -> 
 
 
 def list_targeted_and_custom_faults(plan: Plan, unavailable_types: Collection[str] = ()) -> list[list[str]]:
-    """Returns a list of variants for each fault in `--faults` that is user-defined or has a particular target.
+    """Expands the names in `--faults` that are user-defined, or that target a particular node or group of nodes.
 
-    A target is a node or a group of nodes. For example, `kill:app` targets the group "app". Its variants may include
-    `kill:app:one`, which kills one node of that group.
+    Returns one list per name, which holds the concrete faults that the name stands for. For example, `kill:app` targets
+    the group "app". Its list may include `kill:app:one`, which kills one node of that group.
     """
     groups = []
     for name in plan.faults:
@@ -174,8 +174,8 @@ def equivalent_fault_names(kind: str, node_count: int) -> list[str]:
 def fault_kind_name(fault: Fault) -> str:
     """Returns a fault's name such as `kill:leader`, or only its type such as `kill` if the variant is unknown."""
     if fault.parameters.get("phase") == NodePhase.FIRST_START:
-        # A crash during a node's first start happens outside the fault schedule. Name it "crash" without a variant, so
-        # that it is not counted as an attempt of a scheduled fault such as `crash:kill`.
+        # Return plain "crash" for a crash during a node's first start, which is not part of the fault schedule. With a
+        # full name such as `crash:kill`, later runs would think that this scheduled fault had been tried.
         return fault.family
     if variant := fault.parameters.get(VARIANT_PARAMETER):
         return f"{fault.family}:{variant}"

@@ -1,11 +1,13 @@
 """Plans the fault schedule of `--faults chaos` on real nodes, preferring faults that earlier runs have tried least.
 
-The schedule is a sequence of time slots, which the code calls episodes. Each slot holds one of the following:
+The schedule is a sequence of time slots, which the code calls episodes. A slot holds either of the following:
 
-- One multi-step fault, such as `crash` or `compound`, which never overlaps another fault.
-- A "mixture" of up to three simple faults that overlap, such as a partition, a kill and a clock skew.
+- Up to three simple faults that overlap, such as a partition, a kill and a clock skew. This is called a mixture.
+- One fault with several steps, which runs alone. For example, a `crash` fault kills a node at a chosen system call and
+  restarts it, and a `compound` fault follows a scripted scenario.
 
-`TIME_SHARES` divides the total testing time of all runs among the mixtures and each type of multi-step fault.
+Each kind of slot gets a fixed share of the testing time, summed over all runs. For example, mixtures get 20 %. The
+shares are in `TIME_SHARES`.
 
 The schedule depends only on the run's settings, its seed, and the record of what earlier runs have tried.
 """
@@ -42,8 +44,9 @@ from splitbrain.harness.util.units import SECOND
 
 MIXTURE = "mixture"
 TIME_SHARES = {"compound": 0.40, "crash": 0.35, MIXTURE: 0.20, "maintenance": 0.05}
-# After this many seconds of testing over all runs, the planner favors crashing nodes at untried file system calls.
-# There are about a hundred such calls, whereas the dozen scripted scenarios (`compound` faults) soon repeat.
+# Once all runs together have tested this long, the planner spends more time on `crash` faults and less on scripted
+# scenarios (`compound` faults). There are only about a dozen scenarios, so they soon repeat. But there are about a
+# hundred file system calls at which to crash a node. The shift lasts until all of these calls have been tried.
 FAVOR_CRASH_POINTS_AFTER_SECONDS = 120.0
 SHARES_WITH_UNTRIED_POINTS = {"compound": 0.27, "crash": 0.60, MIXTURE: 0.10, "maintenance": 0.03}
 # A fault type may have had less than its share of the testing time, for example because earlier runs excluded it. The
@@ -68,8 +71,9 @@ WARM_UP_SECONDS = 0.5
 GAP_AFTER_MIXTURE_SECONDS = 0.3
 # A multi-step fault such as `crash` has no fixed duration. This estimate is used until a run has measured one.
 ASSUMED_SCRIPT_SECONDS = 4.0
-# Multi-step faults may finish early, which would leave the end of the run without faults. So the planner schedules
-# faults for this many times the run's length. Faults that have not started when the run ends are skipped.
+# Plan more faults than fit into the run, for example 90 s of faults for a run of 60 s. Some faults finish earlier than
+# planned, and the end of the run would otherwise have no faults. Faults that have not started when the run ends are
+# skipped.
 OVERBOOKING_FACTOR = 1.5
 
 
@@ -126,9 +130,9 @@ def _compute_weighted_time_used(
         weighted_seconds[episode_type] += (
             search_history.stats_of_fault_type(fault_type).seconds / overlap / shares[episode_type]
         )
-    # The planner always picks the group of faults with the lowest score, which is the least tested one. A long
-    # neglected group could therefore fill a whole run. So raise each low score until the group needs at most
-    # `max_lag_seconds` of testing to reach the highest score.
+    # Limit how far a neglected group of faults can be behind the others. For example, if earlier runs excluded `crash`
+    # faults, they would fill this whole run just to catch up. So treat each group as if it needed at most
+    # `max_lag_seconds` of testing to catch up with the highest score.
     highest = max(weighted_seconds.values(), default=0.0)
     return {
         episode_type: max(seconds, highest - max_lag_seconds / shares[episode_type])
@@ -194,8 +198,8 @@ class _EpisodePlanner:
         candidates = [fault_type for fault_type in self._kinds_by_type if self._can_join_mixture(fault_type)]
         faults: list[Fault] = []
         while candidates and len(faults) < FAULTS_PER_MIXTURE:
-            # The group should have exactly one fault that can cause a leader change, such as a kill. So prefer such a
-            # type for the first pick, and avoid such types afterwards.
+            # Exactly one of the overlapping faults should be able to cause a leader change, as a kill can. So prefer
+            # such a type for the first fault, and avoid such types for the remaining faults.
             wants_failover = not faults
             preferred = [name for name in candidates if (name in FAILOVER_FAULT_TYPES) == wants_failover]
             fault_type = self._pick_lowest_scoring(preferred or candidates, self._weighted_attempts_by_type())

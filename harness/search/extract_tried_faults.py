@@ -72,10 +72,11 @@ def _blame_last_crash_of_aborted_run(log: RunLog) -> list[CrashAttempt]:
 
 
 def _mark_failed_crash_attempts(log: RunLog, culprit: Fault | None) -> list[CrashAttempt]:
-    """Returns the run's attempts to crash a node, with `failed` set on those that probably caused a violation.
+    """Returns the run's attempts to crash a node, and sets `failed` on those that probably caused a violation.
 
-    `culprit` is the fault that is suspected of causing the violation. One fault can crash a node several times, at
-    different file system calls. Any of these crashes may be to blame, so the most recent crash at each call is marked.
+    `culprit` is the fault that is suspected of causing the violation. It may have crashed a node at several file system
+    calls, and any of these crashes may be to blame, so one crash is marked for each call. If the run has crashed nodes
+    at the same call more than once, only the last of those crashes is marked.
     """
     attempts = log.crash_visits
     crashes = parse_crashes_from_fault_parameters(culprit.parameters) if culprit else []
@@ -100,12 +101,14 @@ def _list_fault_attempts(log: RunLog, culprit: Fault | None, *, is_checked: bool
             duration_ns = max(step.at for step in log.fault_steps) - start_ns
         if isinstance(fault.at, int) and isinstance(fault.until, int):
             if start_ns >= culprit_start_ns:
-                # The store may already have been broken, so this fault may have waited long for a recovery. Count only
-                # its planned duration. Otherwise, later runs would consider this fault type well tested, and choose it
-                # less often.
+                # This is the fault that is suspected of causing a violation, or a later one. It may have waited a long
+                # time for a broken store to recover. So discard the measured duration, and use the planned one below.
+                # Otherwise, later runs would think that this fault type has had plenty of testing time, and would
+                # choose it less often.
                 duration_ns = 0
-            # Count at least the planned duration as testing time. Even if a fault ends early, the next fault does not
-            # start any sooner.
+            # Later runs use each fault's duration to share the testing time among the fault types. A fault that ends
+            # early still uses up its whole planned time, because the next fault does not start any sooner. So record at
+            # least the planned duration.
             duration_ns = max(duration_ns, fault.until - fault.at)
         # A multi-step fault that was aborted did not reach the situation that it is meant to test. So it does not count
         # as tried.

@@ -60,9 +60,9 @@ from splitbrain.raftnode.messages import Configuration, Limits
 # The scheduler returns to `poll` after this many events, so that `poll` can notice a node that floods the network.
 # Changing this number does not change what happens in a run.
 MAX_EVENTS_PER_BATCH = 20_000
-# A buggy node may send messages endlessly, so that simulated time hardly advances. To detect this, the number of events
-# per simulated second is limited. Each client operation raises the limit, because fast clients can legitimately cause
-# any number of events.
+# A buggy node may send messages endlessly, so that simulated time hardly advances. The simulator reports a violation if
+# one simulated second has more events than this. Busy clients also cause many events, which is no bug, so the limit
+# grows with each client operation in that second.
 MAX_EVENTS_PER_SECOND = 400_000
 EXTRA_EVENTS_PER_OPERATION = 100
 DEFAULT_LIMITS = Limits()

@@ -119,9 +119,9 @@ class SimulatedClusterListener:
             self._report_process_exit(host, error.code, [])
             return
         if isinstance(error, OverruledError):
-            # The node has stopped itself, because its leader's log contradicts entries that the node has committed.
-            # With correct nodes, that can happen only after most nodes have lost their disks. No such loss has happened
-            # here, so this is a violation.
+            # The node has stopped itself, because the leader tried to replace entries that the node had already
+            # committed. In a correct cluster, this happens only after a majority of the nodes have lost their disks.
+            # That is not the case here, so report a violation.
             message = f"{host.id} stops: {error}"
             self.report_violation(InvariantViolation("state-machine-safety", message, host.id, "overruled"))
             return

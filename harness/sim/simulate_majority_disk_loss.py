@@ -1,7 +1,8 @@
-"""Tests a disaster at the end of a run: most nodes lose their disks, and an operator simply restarts all nodes.
+"""Tests a disaster at the end of a run: a majority of nodes lose their disks, and an operator restarts all nodes.
 
-The wiped nodes form a majority, so they elect a leader with an empty log. No store can keep serving its old data after
-that. But a node that still has the committed data must not lose it, so it must refuse to follow that leader.
+The wiped nodes elect a leader with an empty log, so the cluster can no longer serve its old data. That is unavoidable.
+But the old data still exists on the nodes whose disks are intact, and the new leader would overwrite it. This test
+checks that those nodes refuse to follow the new leader, and so keep their copies.
 
 No other invariant is checked during this test.
 """
@@ -57,8 +58,9 @@ def _wipe_disks_and_restart(ctx: SimulatedFaultContext, lost_disk_count: int) ->
             continue
         core = host.core
         index = min(core.commit, core.durable)
-        # A wiped node gets a new data directory id. Another node can notice the wipe, and refuse to follow the wiped
-        # node, only if it knows the old id. So expect only nodes that know all the old ids to keep their data.
+        # Decide whether this node can be expected to protect its data from the wiped nodes. It notices that a peer was
+        # wiped because the id of the peer's data directory changes. That works only if it knows the old id. So skip
+        # this node unless it knows the old ids of all wiped nodes.
         if node not in wiped_nodes and core.configured_at <= index and core.known.keys() >= {*wiped_nodes, ORIGIN}:
             copies[node] = index, core.log.digest_at(index)
         kill_node(ctx, node, power_cut=True)
@@ -98,7 +100,8 @@ def _find_lost_copy(ctx: SimulatedFaultContext, copies: SurvivingCopies) -> Inva
 def _follows_wiped_leader(follower: SimulatedHost, leader: SimulatedHost) -> bool:
     """Returns whether `follower` follows `leader` although it knows that the leader's disk was wiped."""
     incarnation = leader.disk.incarnation
-    # Following `leader` is a bug only if it is the leader of the follower's term right now. Otherwise, the follower may
-    # just have received a delayed message that `leader` sent before it lost its disk.
+    # A node must not follow a leader whose disk was wiped, because that leader would overwrite its log. But the node
+    # may only be following because of a delayed message from before the wipe, which is harmless. To rule this out,
+    # require that `leader` is leading right now, in the follower's term.
     is_current_leader = leader.core.role == LEADER and leader.core.term == follower.core.term
     return is_current_leader and follower.core.known.get(leader.id, incarnation) != incarnation

@@ -8,8 +8,9 @@ import msgspec
 
 Z_95 = 1.959963984540054  # This is the 0.975 quantile of the standard normal distribution.
 
-# `is_frequent_failure` decides whether a test fails often or rarely, by asking which of these two rates fits its runs
-# better. The rates are far apart, so that a few runs are enough to decide.
+# `is_frequent_failure` decides whether a flaky test fails often or rarely. It checks whether the observed runs look
+# more like a test that fails 80 % of the time, or one that fails 40 % of the time. The two rates are far apart, so that
+# a few runs are enough to decide.
 FREQUENT_FAILURE_RATE = 0.8
 RARE_FAILURE_RATE = 0.4
 MAX_DECISION_ERROR_RATE = 0.15
@@ -81,9 +82,10 @@ def runs_needed_to_reproduce(failures: int, runs: int, miss_probability: float =
     assert 0 < failures <= runs, "the rate of a failure that never occurred is unknown"
     chance_of_only_passes = 1.0
     further_runs = 0
-    # Add reruns until the chance that all of them pass is at most `miss_probability`. A few runs give only a rough
-    # failure rate, so estimate it with Laplace's rule of succession: (failures + 1) / (runs + 2). Each rerun that is
-    # assumed to pass counts as one more run in that formula.
+    # Count how many reruns it takes until it is very unlikely that all of them pass. The true failure rate is unknown,
+    # so estimate each rerun's chance of passing as (passes + 1) / (runs + 2), which is Laplace's rule of succession.
+    # For example, after 2 passes in 3 runs, the first rerun passes with a chance of 3/5. If it does, the second passes
+    # with a chance of 4/6, and so on.
     while chance_of_only_passes > miss_probability:
         chance_of_only_passes *= (runs - failures + 1 + further_runs) / (runs + 2 + further_runs)
         further_runs += 1

@@ -11,8 +11,8 @@ from typing import Any
 from splitbrain.harness.util.units import MILLISECOND, SECOND
 
 BARRIER_POLL_SECONDS = 0.01
-# Two processes that meet at a barrier must continue at the same moment. Both wait for this delay, counted from the
-# second process's arrival. The delay gives the first process time to notice that arrival.
+# Two processes that meet at a barrier both continue this long after the later one has arrived. The earlier process only
+# polls for that arrival, so without a delay it would continue slightly after the other one.
 BARRIER_RELEASE_DELAY_NS = 100 * MILLISECOND
 
 

@@ -17,9 +17,7 @@ class TrackedNode:
 
     Attributes:
         announced_role: The Raft role that the node last reported.
-        append_term: The term of the latest AppendEntries that the node received. To save time, further messages of
-            this term are not checked for being outdated. A restart makes the restarted node's messages outdated, so any
-            restart resets this field to 0.
+        append_term: The term of the latest up-to-date AppendEntries that the node received.
         append_round: The highest heartbeat number that has arrived in `append_term`.
         append_commit: The highest commit index that has arrived in `append_term`.
         term_at_crash: The node's in-memory term at its last crash.
@@ -30,6 +28,8 @@ class TrackedNode:
 
     host: SimulatedHost
     announced_role: str = FOLLOWER
+    # To save time, further AppendEntries of this term are not checked for being outdated. When any node restarts, its
+    # messages that are still in flight become outdated. So this field is then reset to 0, which makes the check run.
     append_term: int = 0
     append_round: int = 0
     append_commit: int = 0
@@ -44,8 +44,8 @@ class TrackedCluster:
     """Holds the facts about a whole simulated cluster that are needed to measure test coverage.
 
     Attributes:
-        first_rounds: Each node numbers its heartbeats and elections, and jumps to a higher number when it restarts.
-            This maps each node to that number. A message with a lower number was sent before the restart.
+        first_rounds: For each node, the number from which it has counted its heartbeats and elections since its last
+            start. Each start uses a higher number, so a message with a lower number was sent before the restart.
         last_transfer: The target node and the term of the latest leadership transfer.
         commit: The highest index that any node has committed.
         commit_digest: The hash of the log up to that index.

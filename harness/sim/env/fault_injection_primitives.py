@@ -40,12 +40,13 @@ class SimulatedFaultContext:
         on_death_during_recovery: Called when a process dies during its startup, so that test coverage can count this.
         pending_crashes: For each node, the latest fault that is waiting to crash it in the middle of its work.
         disk_fault_kinds: For each node, the kinds of its active disk faults.
-        failover_seconds: The failover times that `compound` faults have measured.
+        failover_seconds: The failover times that scripted fault scenarios (`compound` faults) have measured.
         starting_since_ns: For each node that is starting, the time at which its process was launched.
         membership_change_count: The number of membership changes that faults have requested.
         power_cut_rngs: For each node, the random generator that decides which unsynced data survives a power cut.
-        builds: For each node, the version under test and the version that an upgrade or downgrade switches to. Each
-            version is a list of builds, because a node may use different Raft settings after each restart.
+        builds: For each node, two lists of builds. The first is for the version under test, and the second for the
+            version that an upgrade or downgrade switches to. The builds in one list differ in their Raft settings, so
+            that a node can use other settings after a restart.
     """
 
     scheduler: SimulationScheduler

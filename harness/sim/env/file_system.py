@@ -96,7 +96,8 @@ class _SimulatedInode:
         cached: The bytes that reads see.
         durable: The bytes that are on the disk.
         pending: The unsynced writes in order, as (offset, data). A truncation has None as its data.
-        settled_size: The offset at which the most recently synced append starts.
+        settled_size: The size that the file had before the last sync that made it grow. In the log file that is being
+            written, faults flip bits only below this size, so that they never hit the last record.
         has_lost_writes: Whether a sync has failed. The cache then shows data that will never reach the disk.
     """
 
@@ -259,9 +260,9 @@ class SimulatedFiles:
     def on_process_killed(self) -> None:
         """Closes all handles and releases all locks, as SIGKILL does. The page cache stays, so no data is lost."""
         self._clear_process_state()
-        # If a sync has failed, drop the cached data that never reached the disk, as a reboot would. Linux keeps that
-        # data until a reboot, so a restarted process would wrongly take it for durable. The simulator is more
-        # forgiving, because no program can detect that mistake (Rebello et al., "Can applications recover from fsync
+        # After a failed fsync, the page cache holds data that never reached the disk. Drop that data now, as a reboot
+        # would. Real Linux keeps it, so a restarted process would read it and assume that it is durable. The simulator
+        # leaves this trap out, because no program could avoid it (Rebello et al., "Can applications recover from fsync
         # failures?", ATC 2020).
         for directory in self._directories.values():
             directory.drop_caches_of_failed_syncs()
@@ -294,10 +295,11 @@ class SimulatedFiles:
         self._sync_in_progress = None
 
     def settled_size(self, path: str) -> int:
-        """Returns the offset at which the most recently synced append to the file starts.
+        """Returns the size that the file had before the last sync that made it grow.
 
-        In the write-ahead log, this is the start of the last record, because each sync adds one record. Faults corrupt
-        the log only before this offset, because a node cannot tell a corrupt last record from a torn write.
+        Each sync of the write-ahead log adds one record, so there this is the offset of the last record. Faults flip
+        bits only before this offset, where a node must detect the damage. A damaged last record would look like a write
+        that a power cut has torn, which a node is allowed to discard.
         """
         return self._find_file(path).settled_size
 
@@ -410,9 +412,9 @@ class SimulatedFiles:
             self.failed_syncs += 1
             target.fail_sync()
             raise OSError(errno.EIO, "Input/output error")
-        # A sync takes time, so the data becomes durable only when `complete_sync` is called. Any further disk operation
-        # completes the sync first. So in "write, sync, rename, sync the directory", the steps keep their order, and a
-        # power cut can interrupt only the last sync.
+        # Only start the sync here, so that a power cut can interrupt it. The data becomes durable when `complete_sync`
+        # is called, at the latest before the next disk operation. For example, if a node syncs a file and then renames
+        # it, the sync is always complete before the rename.
         self._sync_in_progress = target
         if self.syncs_instantly:
             self.complete_sync()

@@ -451,8 +451,8 @@ def _process_all_inputs(host: SimulatedHost, local_now_ns: int) -> None:
     The process may die in any of these steps. Its input queues are then empty, so the remaining steps do nothing.
     """
     host.has_other_inputs = False
-    # The node's timer fires no later than the earliest deadline of a client request. So look for expired requests only
-    # if the timer has just fired, which sets `timer_local_ns` to the constant `NEVER`.
+    # Look for expired client requests only if the node's timer has just fired. A request cannot expire earlier, because
+    # the timer is never set later than the earliest request deadline. A timer that has fired has the value `NEVER`.
     if host.timer_local_ns == NEVER:
         _call_node_code(host, host.pending_requests.expire_requests, local_now_ns)
     if host.disk.last_durable_persist > host.persisted:

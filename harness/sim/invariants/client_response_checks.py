@@ -51,8 +51,8 @@ def record_arrived_requests(cluster: ClusterShadow, node: NodeShadow, event: Arr
 def record_indexes_of_deferred_commands(node: NodeShadow) -> None:
     """Records the log indexes of client commands that had to wait because of a leadership transfer.
 
-    A leader appends no commands during a transfer. So the index of such a command is unknown when it arrives, and is
-    filled in here once the command has been appended.
+    Normally, a leader appends a command as soon as it arrives, and the index is recorded then. During a transfer, the
+    leader holds commands back, so they have no index yet. This function adds each index once the command is in the log.
     """
     core = node.core
     for token in sorted(token for token in node.parked_tokens if token in core.waiting_at):

@@ -75,8 +75,8 @@ def _check_newest_leader_has_commit(cluster: ClusterShadow, committer: NodeShado
 def _check_commit_quorum(cluster: ClusterShadow, leader: NodeShadow, index: int) -> None:
     """Checks that the entry which a leader commits is on the disks of a quorum.
 
-    Committing an entry also commits all earlier entries. If these include a membership change, that change must be on
-    the disks of a quorum of the configuration that it introduces.
+    Each membership change that gets committed along with the entry is checked too. For example, committing index 9 also
+    commits a new configuration at index 8. Entry 8 must then be on the disks of a quorum of that new configuration.
     """
     holders = cluster.find_nodes_storing(index, leader.digests[index])
     # Accept an entry that is on a quorum of either the current or the previous membership. The leader may have

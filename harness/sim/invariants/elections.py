@@ -160,8 +160,9 @@ def _check_leader_stickiness(node: NodeShadow, event: Arrived, candidate: str, g
     core = node.core
     if not (core.limits.sticky and node.leader and node.role == FOLLOWER):
         return
-    # Allow the vote if another message in this batch could have shown the node that its leader is gone. So continue
-    # only if all messages are ordinary vote requests, which are not part of a leadership transfer.
+    # A follower that has just heard from its leader must not vote. But another message in the same batch may have told
+    # it that the leader is gone, or is transferring its leadership. So check this rule only if the batch holds nothing
+    # but ordinary vote requests.
     if any(type(message) is not RequestVote or message.transfer for message in event.messages):
         return
     silence_ns = node.host.clock.now() - core.heard_at
@@ -244,8 +245,8 @@ def _lease_depends_on_voter(cluster: ClusterShadow, leader: NodeShadow, voter_id
     promises_ns = {node_id: _vote_blackout_ns(node.core.limits) for node_id, node in cluster.nodes.items()}
     follower_rounds = {peer: progress.round_acked for peer, progress in core.progress.items()}
     acked_rounds = {**follower_rounds, leader.id: core.round}
-    # The lease can be older than the latest membership change, and then comes from a quorum of the earlier members. So
-    # consider every configuration in the leader's log.
+    # Look for quorums in every configuration in the leader's log, not only in the current one. The leader may have
+    # obtained its lease from the old members, before the latest membership change.
     all_groups = [voter_groups(configuration) for _, configuration in leader.configurations]
 
     def quorum_promise_without_voter_ns(min_round: int) -> int:
@@ -257,8 +258,8 @@ def _lease_depends_on_voter(cluster: ClusterShadow, leader: NodeShadow, voter_id
         return max(highest_value_reached_by_quorum(groups, other_promises_ns) for groups in all_groups)
 
     lease_round = max(highest_value_reached_by_quorum(groups, acked_rounds) for groups in all_groups)
-    # The lease is based on the last heartbeat that a quorum has acknowledged (`lease_round`). A voter that did not
-    # acknowledge that heartbeat is not part of this quorum, so the lease does not depend on it.
+    # The leader got its lease from the last heartbeat that a quorum acknowledged (`lease_round`). If this voter did not
+    # acknowledge that heartbeat, the lease came from other nodes, and this voter is free to vote.
     if follower_rounds.get(voter_id, -1) < lease_round:
         return False
     # The lease does not need this voter if the other nodes form a quorum whose promises all last longer than the
@@ -267,8 +268,9 @@ def _lease_depends_on_voter(cluster: ClusterShadow, leader: NodeShadow, voter_id
         return False
     if promises_ns[voter_id]:
         return True
-    # This voter is configured to vote at any time, so its acknowledgement was no promise. The lease is justified only
-    # if a quorum of other nodes has made a real promise. Otherwise, the leader wrongly relies on this voter.
+    # With its Raft settings, the node `voter_id` never promises to withhold its vote after a heartbeat. The leader's
+    # lease is still safe if a quorum of the other nodes has made that promise. If not, the leader is wrongly relying on
+    # this node.
     return not quorum_promise_without_voter_ns(0)
 
 

@@ -161,8 +161,9 @@ def check_durable_snapshot(cluster: ClusterShadow, node: NodeShadow, event: Snap
         node.disk_entries = cluster.entries[1 : index + 1]
     if event.data is not None and node.core.applied == index:
         check_restored_state(cluster, node)
-        # A snapshot holds only committed entries, so installing it raises the node's commit index. Record the new index
-        # now. Otherwise, the checker would think that the node had committed these entries on its own.
+        # Installing a snapshot raises the node's commit index, because a snapshot holds only committed entries. Record
+        # the new index now, so that the checks for ordinary commits do not run. Those checks are meant for entries that
+        # a node commits from its own log.
         node.commit = max(node.commit, index)
         if not event.snapshot.configured[0]:
             # Copy the cluster's initial configuration from the installed snapshot. A node that joined later started

@@ -16,7 +16,7 @@ election-safety          At most one leader is elected in a term (figure 3).
 leader-append-only       A leader never truncates or overwrites its log (figure 3).
 state-machine-safety     All nodes commit the same log up to an index, and never truncate it (figure 3).
 leader-completeness      A leader has all entries that were committed in earlier terms (figure 3).
-log-matching             Entries with the same index and term are preceded by the same log (figure 3).
+log-matching             If two logs have an entry with the same index and term, they agree up to it (figure 3).
 commit-on-quorum         A leader commits only entries of its own term that are on a majority of disks, and followers
                          commit only what a leader has committed (5.4.2). A joint configuration needs a majority of
                          both the old and the new voters, and learners do not count (thesis 4.3).
@@ -28,8 +28,9 @@ one-change-at-a-time     A leader appends a configuration only after the previou
 match-is-true            A follower's disk has the leader's log up to matchIndex, and nextIndex > matchIndex.
 promise-kept             A node syncs a term, vote or entry before it announces or acknowledges it, and still has it
                          after a restart. Committed entries stay on a majority of disks.
-form                     Logs have no gaps, terms never fall along a log, applied <= commit <= last index, and a step
-                         requests at most one write to the log.
+form                     A log has no gaps, and no entry has a lower term than the entry before it. A node applies only
+                         committed entries, and commits only entries that are in its log. While it handles one input,
+                         it requests at most one write to the log.
 read-safety              A linearizable read sees everything that any node had committed when the read arrived.
 lease-kept               A node does not vote while a leader's read lease depends on that node (thesis 6.4.1).
 same-state               Nodes that have applied the same entries have the same state.
@@ -163,8 +164,9 @@ class InvariantChecker(StepObserver):
             index, committed = core.commit, cluster.committed_digests
             is_catching_up = not as_leader and node.commit < index < len(committed)
             if is_catching_up and index < len(node.digests) and node.digests[index] == committed[index]:
-                # This is a shortcut for the common case, in which a follower catches up. The checker has already seen a
-                # leader commit the same entries, so nothing more needs checking.
+                # This is a shortcut for the common case, in which a follower catches up with the leader's commit index.
+                # Up to that index, the follower's log equals the cluster's committed log. Those entries were checked
+                # when a leader committed them, so they need no second check.
                 node.commit = index
             else:
                 commits.check_commit_change(cluster, node, event, as_leader=as_leader)
