@@ -131,8 +131,9 @@ def _reject_duplicate_runs(campaign_name: str, cells: Iterable[Cell]) -> None:
         if cell.regression or cell.scenario:
             continue
         earlier_seeds = seeds_by_plan.setdefault(replace(cell.plan, seed=0, explicit_fields=()), set())
-        # With `seeds = "fresh"`, the seeds are derived from the settings, so two identical configurations would get the
-        # same seeds. To detect such a duplicate, each of them is treated as having the single seed -1.
+        # `seeds = "fresh"` lets Splitbrain derive the seeds from the settings. So two such entries with equal settings
+        # would repeat the same runs. Both entries get the placeholder seed -1 here, which makes the loop below report
+        # them as duplicates.
         seeds = (-1,) if cell.fresh else cell.all_seeds
         for seed in seeds:
             if seed in earlier_seeds:
@@ -249,8 +250,8 @@ def _split_comma_list(text: str) -> tuple[str, ...]:
 def format_campaign_configuration_label(plan: Plan) -> str:
     """Returns a short description of a campaign configuration, such as "current on local, register, kill"."""
     parts = [f"{plan.target_name} on {plan.cluster}"]
-    # The label omits the workloads if they have not been chosen yet. That happens when the user names no workload for a
-    # third-party store: the store's adapter then chooses at the start of the run.
+    # The description lists the workloads only if they are already known. If the user tests a third-party store and
+    # names no workload, the store's adapter chooses the workloads later, when the run starts.
     if plan.system == BUILTIN or plan.workloads != Plan().workloads or "workloads" in plan.explicit_fields:
         parts.append("+".join(plan.workloads))
     parts.append("+".join(plan.faults) or "no faults")

@@ -233,8 +233,9 @@ class JobDispatcher:
         failed_rows = [row for row in result.rows if row.outcome == Outcome.VIOLATION]
         for index, row in enumerate(failed_rows):
             key = result.cell, next(iter(row.signatures), "")
-            # A seed is rerun to save its logs and history. Normally, only a new kind of failure is rerun. But if the
-            # user has chosen the seeds, the first failing seed of each batch is always rerun.
+            # Seeds are first simulated without writing any files, so a failing seed must run again to save its logs and
+            # history. One example of each kind of failure is normally enough. If the user has chosen the seeds, the
+            # first failing seed in this job's result also runs again, even if its kind of failure is not new.
             if key not in self._rerun_signatures or (index == 0 and not cell.fresh):
                 self._rerun_signatures.add(key)
                 rerun = make_rerun_job(result.cell, cell, row.seed, str(self._folder.parent), self._folder.name)

@@ -44,8 +44,8 @@ from splitbrain.harness.util.text import format_count
 
 logger = logging.getLogger("splitbrain")
 
-# Each seed keeps this many failure messages, or one for each distinct violation if that is more. Further messages are
-# dropped, to keep the result of a job with many seeds small.
+# A job may simulate many seeds. To keep its result small, only this many failure messages are kept per seed. The
+# exception is a seed with more distinct violations than this, which keeps one message per violation.
 MAX_REASONS_PER_SEED = 3
 # A failing seed is simulated again with each of these extra seeds (salts), to see which other symptoms its bug can
 # cause. A salt changes the random behaviour of the network, disks and clocks, but not the operations or faults.
@@ -59,8 +59,8 @@ class Job(msgspec.Struct, frozen=True):
     """A unit of work in a campaign: one or more seeds to run with one configuration."""
 
     cell: int  # The index of the job's configuration in the campaign's test matrix.
-    # Tells apart the jobs of one configuration. It is normally a counter (0, 1, 2, ...). For the rerun of a failing
-    # seed, it is that seed.
+    # Jobs that run the same settings are numbered 0, 1, 2, and so on. A job that runs a failing seed again uses the
+    # seed as its number instead.
     number: int
     plan: Plan  # The run settings, including the job's first seed.
     seeds: tuple[int, ...]

@@ -42,8 +42,10 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     signature: str
     also: tuple[str, ...] = ()  # These are further signatures of the same failure.
-    # The builds with a deliberate bug to which this known failure applies. An empty tuple means all builds. A build
-    # that is listed here is meant to fail, so any failure of that build counts as known.
+    # Limits this entry to certain builds, each of which contains a deliberate bug. These builds are meant to fail, so
+    # all of their failures count as known, whatever the symptoms.
+    #
+    # If no builds are listed, the entry applies to every build, but only to the symptoms that it lists.
     planted: tuple[str, ...] = ()
     status: TriageStatus = TriageStatus.KNOWN
     since: dt.date | None = None
@@ -69,10 +71,10 @@ class KnownFailure(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return bool(self.signatures & other.signatures)
 
     def subtract_entry(self, other: KnownFailure) -> KnownFailure | None:
-        """Returns the part of this known failure that `other` does not cover, or None if `other` covers all of it.
+        """Returns a copy of this entry without the builds or symptoms that `other` lists, or None if nothing is left.
 
-        For example, if this entry lists the symptoms A and B, and `other` lists A, the result lists only B. If this
-        entry names builds that `other` does not, the result has only those builds, and keeps all symptoms.
+        Builds are compared first. If this entry lists the builds X and Y, and `other` lists X, the copy lists only Y,
+        and keeps all symptoms. If no build is left over, the symptoms are subtracted in the same way.
         """
         if remaining_builds := tuple(build for build in self.planted if build not in other.planted):
             return replace(self, planted=remaining_builds)

@@ -231,8 +231,8 @@ def _simulate_chunks_in_parallel(
                 worker.kill()
             raise
         finally:
-            # After Ctrl-C or a worker's crash, the batch of seeds that is next in order may never finish. Collect the
-            # results of the later batches that did finish, so that they are not lost.
+            # The loop above collects batches of seeds strictly in order. If Ctrl-C or a worker's crash interrupts batch
+            # 3, batches 4 and 5 may already have finished. Collect their results here, so that they are not lost.
             for future in pending:
                 if search.violation is None and future.done() and not (future.cancelled() or future.exception()):
                     search.add_chunk_result(*future.result())

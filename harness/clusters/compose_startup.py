@@ -22,11 +22,11 @@ EXCUSE = "the start of the cluster"
 POLL_INTERVAL_SECONDS = 0.02
 RESTART_DELAY_SECONDS = 0.5
 ONE_SHOT_TIMEOUT_SECONDS = 180.0
-# The services that depend on a node wait up to this long for the node's port to open, after its health check has
-# passed. The wait is limited, because the node may itself be waiting for one of those services.
+# After a node has passed its health check, the services that depend on it still wait for its port to open. The reason
+# is that PostgreSQL and MySQL images pass the check too early, while they run a temporary server on a Unix socket.
+# Plain Docker checks rarely and so misses that short period, but Splitbrain checks much more often.
 #
-# The health check alone is not enough. The PostgreSQL and MySQL images pass it while they still run a temporary server
-# on a Unix socket. Docker runs its health checks too rarely to hit that short period.
+# The wait ends after this many seconds, because the node may itself be waiting for one of those services.
 PORT_WAIT_SECONDS = ROLE_START_TIMEOUT_SECONDS / 2
 
 

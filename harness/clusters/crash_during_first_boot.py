@@ -55,8 +55,8 @@ FAULT_ID = f"{CRASH.name}-0"
 # The crash is a SIGKILL, which loses no unsynced data. A simulated power cut would also discard the files that the
 # adapter's set-up scripts wrote without syncing. The store would be wrongly blamed for that loss.
 CRASH_KIND = "kill"
-# Successive runs crash a starting node at one file system call after another. Once all calls have been tried, only this
-# fraction of runs still crashes a node during its first start.
+# A run can kill a node during its very first start, and each run picks one file system call for the kill. Once every
+# call has been tested, such kills become rarer: only this fraction of runs has one.
 REPEAT_SHARE = 1 / 4
 POLL_INTERVAL_SECONDS = 0.05
 START_TIMEOUT_SECONDS = 20.0
@@ -121,11 +121,12 @@ class FirstStartCrash(FirstStart):
         self._failed_start: NodeExit | None = None
 
     def inspect_program(self, program: NodeProgram) -> None:
-        """Cancels the planned kill if the node's command is a shell script.
+        """Decides not to kill the node during its first start if the node is started by a shell script.
 
-        Such a script usually belongs to the adapter, and not to the store. If a kill left the script unable to run
-        again, the store would be blamed wrongly. The kill is not cancelled if the fault schedule explicitly requests
-        it.
+        Such a script usually belongs to the adapter, and not to the store. A kill could leave the script's work half
+        done, so that the restart fails. The store would then be blamed for a bug in the script.
+
+        The node is still killed if the fault schedule explicitly requests the kill.
         """
         if program.name == self._node and not self._is_scheduled:
             self._is_skipped = is_shell_command(program.command, program.environment)
@@ -219,13 +220,13 @@ class FirstStartCrash(FirstStart):
 
 
 def plan_crash_during_first_boot(log: RunLog, earlier_runs: CoverageRecord | None) -> FirstStart:
-    """Decides whether, and at which file system call, a node is killed during its very first start.
+    """Decides whether to kill a node during its very first start, and chooses the file system call for the kill.
 
     If the run's fault schedule requests such a kill, the schedule is followed. Raises `ClusterError` if that request is
     invalid.
 
-    Otherwise, the decision is based on `earlier_runs`, and prefers calls that have not been tested yet. Without
-    `earlier_runs`, no node is killed.
+    Otherwise, calls that no earlier run has tested are preferred. If there is no record of earlier runs, no node is
+    killed.
     """
     for fault in log.schedule:
         if fault.family == CRASH.name and fault.parameters.get("phase") == NodePhase.FIRST_START:

@@ -37,11 +37,14 @@ FOUNDED_MARKER_FILE = "founded"
 
 
 class PortReservation:
-    """Reserves a local port for one node, across all restarts of that node.
+    """Reserves a local port for one node, so that the port stays free while the node is down.
 
-    A socket is bound to the port, but never listens. This stops the kernel from assigning the port to another socket
-    while the node is down, even as the source port of an outgoing connection. A connection to the node could otherwise
-    end up connected to itself. The node can still listen on the port, because it sets SO_REUSEADDR.
+    Without a reservation, the kernel could give the port to another socket, even as the source port of an outgoing
+    connection. If that connection is meant for the node, its source and destination are equal, and TCP connects the
+    socket to itself.
+
+    The reservation is a socket that is bound to the port but never listens. The node can still listen on the port,
+    because it sets SO_REUSEADDR.
     """
 
     def __init__(self) -> None:

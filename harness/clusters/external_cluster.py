@@ -73,7 +73,7 @@ class ExternalNodeRuntime:
         """Kills, pauses or resumes the node through the adapter, for SIGKILL, SIGSTOP or SIGCONT.
 
         The harness sends SIGTERM to shut nodes down at the end of a run. This node belongs to the user and must keep
-        running, so SIGTERM and all signals after it are ignored.
+        running. So SIGTERM is ignored, and from then on this method does nothing.
         """
         if number == signal.SIGTERM:
             self._is_detached = True

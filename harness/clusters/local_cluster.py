@@ -75,8 +75,9 @@ class LocalBackend(ClusterBackend):
             return NamespaceNetwork(daemon_log, self._on_error)
         except HostError as namespace_error:
             self._print_message(f"connections between nodes go through relays, since {namespace_error}")
-            # Disk faults are impossible with the proxy. Both need a seccomp listener, the proxy to intercept connect()
-            # and the disk faults to intercept fsync(). A process can have only one such listener.
+            # Without namespaces, connections between nodes are redirected by intercepting connect() with seccomp. Disk
+            # faults would need a second seccomp listener, to intercept fsync(). A process can have only one listener,
+            # so disk faults are turned off.
             self.no_disks_reason = f"disk faults need namespaces, and {namespace_error}"
             try:
                 return ProxyNetwork(daemon_log, self._on_error)
@@ -168,8 +169,9 @@ def open_local_cluster(
         reports,
         say,
         needs_sync_tracking=any_fault_needs_fsync_interception(families),
-        # A node that switches from root to another user needs a data folder that this user can reach. Only third-party
-        # stores may switch. They are recognized by their lack of event files, which only the built-in store writes.
+        # A third-party store may switch from root to another user, who must then be able to reach the data folder. The
+        # built-in store never switches. The `events` capability tells them apart, because only the built-in store has
+        # it.
         nodes_may_drop_root=not adapter.capabilities.events,
     )
     return RealCluster(node_ids, adapter, backend, reports, workers, first_start)

@@ -100,8 +100,8 @@ class LogTailer:
         try:
             while not self._closing.is_set():
                 has_exited = not node.is_down and node.runtime.await_exit(EXIT_WAIT_SECONDS) is not None
-                # A fault sets `is_down` before it kills a node, and may have done so during the wait. Checking
-                # `is_down` again therefore filters out the exits that a fault has caused.
+                # Only unexpected exits are reported. A fault may have killed the node on purpose while `await_exit` was
+                # waiting. A fault sets `is_down` before it kills, so that flag is checked a second time.
                 if has_exited and not node.is_down:
                     self._exited_nodes.put(node)
                 self._closing.wait(LOG_POLL_SECONDS)

@@ -122,8 +122,8 @@ class Nemesis:
         if FAULT_TYPES[fault.family].targets_nodes:
             candidates = list(members)
             if can_target:
-                # The fault prefers to target nodes that are up. If all nodes are down, it may target any node, because
-                # that node will come back up.
+                # Choose among the nodes that the fault can affect right now, such as running nodes for a kill. If there
+                # are none, choose among all nodes, since a node that is down now will be restarted later.
                 candidates = available_nodes or ordered_nodes
             target_nodes = resolve_targets(fault, leader, candidates)
             lifecycle.resolved["nodes"] = list(target_nodes)

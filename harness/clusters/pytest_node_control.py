@@ -111,8 +111,8 @@ class ObservedNode:
             self.process.mark_down()
         if self.process.await_exit() is None:
             raise ClusterError(f"{self.name} did not exit after SIGKILL")
-        # If the test injected an I/O error, the node was allowed to exit because of it. That process is gone now, so
-        # any exit after the restart must fail the test again.
+        # After a test injects an I/O error, the node may exit without failing the test. That permission ends with this
+        # kill: if the restarted node exits by itself, the test fails.
         self.process.forbid_exit(FAILED_CALL_EXCUSE)
         if self.is_held():
             self.release()

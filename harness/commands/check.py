@@ -255,9 +255,9 @@ def _check_and_write_report(file: Path, settings: CheckSettings, out: Path) -> _
     from splitbrain.harness.runner.import_external_history import import_history, write_imported_report
 
     with _add_file_name_to_errors(file, settings):
-        # The parser may skip parts of a history, and the verdict should say so. The converted copy that gets checked no
-        # longer shows what was skipped, so the original file is parsed here too. A pipe is not parsed here, because it
-        # can be read only once.
+        # The history is converted to the report's format, and the converted copy is checked. But the conversion drops
+        # any input that the parser skips, and the verdict should mention such input. So the original file is also
+        # parsed here, unless it is a pipe, which can be read only once.
         original: History | Verdict = History(())
         if file.is_file() or file.is_dir():
             original = read_history(file, settings.format, settings.budget, allow_torn_tail=settings.allow_torn_tail)

@@ -93,11 +93,11 @@ def list_histories_to_check(path: Path, settings: CheckSettings) -> list[History
         return [HistoryToCheck(history, settings.workload)]
     load_error = register_workloads_of_run(path)
     present = _read_workload_names(history)
-    # A user's workload may fail to load, for example because its file has moved. If the history also has other
-    # workloads, only those would be checked, and the user would not notice. So that case is an error.
+    # Suppose that a history contains the workloads A and B, but B cannot be loaded because its file has moved. Checking
+    # only A would hide that B was never checked, so an error is raised.
     #
-    # A history with a single workload can still be checked. The checker then guesses a model from the operations, or
-    # asks for one.
+    # If B is the only workload, there is no such risk. The checker then guesses a model from the operations, or asks
+    # for one.
     if load_error and settings.model is None and len(present) > 1 and not present <= WORKLOADS.keys():
         missing = escape_single_line(", ".join(sorted(present - WORKLOADS.keys())))
         raise UsageError(f"{missing} cannot be checked: {load_error}; --workload selects another workload of this run")
@@ -180,8 +180,8 @@ def recheck_history_with_run_settings(
     if isinstance(parsed, Verdict):
         return parsed
     content = history.read_bytes()
-    # `decode_json_lines` ignores a last line that has no newline, so a newline is appended. If `read_history` gave a
-    # warning, the last line may be cut off. No newline is appended then, so that the line is ignored.
+    # `decode_json_lines` reads only lines that end in a newline. An intact file may lack its final newline, so one is
+    # added. But if `read_history` gave a warning, the last line may be cut off, and is better left unread.
     events = decode_json_lines(content if parsed.warnings else content + b"\n")
     if settings.workload not in parsed.workloads():
         # The history has no operations of this workload. Returning None lets the ordinary check report that.

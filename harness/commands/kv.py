@@ -248,8 +248,9 @@ def _change_membership(client: Client, change: ChangeBody, nodes: list[str]) -> 
 
     Without that address, the other nodes could never reach the new member, and it would stay a learner forever.
     """
-    # The user may omit the peer address of a node in `nodes`, the nodes that this client connects to. These nodes may
-    # already know each other's addresses from their command lines, as with `splitbrain node`.
+    # A new member normally needs a peer address. The nodes that this client connects to (`nodes`) are exempt, because
+    # the cluster may already know their addresses. For example, `splitbrain node` passes every node's address on the
+    # command line.
     without_address = [node.id for node in (*change.voters, *change.learners) if not node.peer and node.id not in nodes]
     if without_address and (is_voter := _fetch_voter_flags(client, nodes)):
         for node_id in without_address:

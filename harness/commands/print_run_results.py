@@ -114,9 +114,9 @@ def _print_pages_and_commands(record: RunResult) -> None:
     if (visualiser := page.with_name(VISUALISER_FILE)).is_file():
         print_lines_with_label("visualiser", str(visualiser))
     print_lines_with_label("again", record.command)
-    # After a violation in a simulated run or a run with `--faults chaos`, suggest `replay`, which injects the recorded
-    # faults again. On real nodes, chaos prefers untried faults, so repeating the original command would inject
-    # different ones.
+    # `replay` injects exactly the faults that this run recorded. It is suggested after a violation in a simulated run
+    # or in a run with `--faults chaos`. A chaos run on real nodes cannot be repeated with its original command, because
+    # chaos prefers faults that earlier runs have not tried.
     if (record.cluster == "sim" or record.coverage) and record.outcome == Outcome.VIOLATION and record.run:
         print_lines_with_label("replay", shlex.join([PROGRAM, "replay", relative_to_cwd(Path(record.run))]))
 

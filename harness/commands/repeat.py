@@ -83,8 +83,8 @@ class Claim(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # The anomaly counts as reproduced if a run violates one of these rules.
     confirming_rules: tuple[str, ...] = msgspec.field(default=(), name="shows")
     max_runs: Annotated[int, msgspec.Meta(ge=1)] = msgspec.field(default=10, name="runs")
-    # Why Splitbrain cannot test this claim of the published report, or "" if it can. A claim has either this reason, or
-    # both `run_options` and `confirming_rules`.
+    # Why Splitbrain cannot test for this anomaly, or "" if it can. The TOML file must give either this reason, or both
+    # `run_options` and `confirming_rules`.
     untestable_reason: str = msgspec.field(default="", name="untried")
     # The store settings (NAME=VALUE) that the original report, such as a Jepsen analysis, used to find the anomaly.
     # `--set` cannot override them, because a violation under other settings would not confirm that report.
@@ -240,7 +240,7 @@ def _index_settings_by_name(settings: Iterable[str]) -> dict[str, str]:
 def _try_claim(claim: Claim, options: list[str], seeds: range, *, is_first_claim: bool) -> ClaimResult:
     """Tries to reproduce an anomaly from a published report, by running one seed after another until it occurs.
 
-    If every run is inconclusive, the status is "not tried" instead of "not seen".
+    The result says whether the anomaly was "seen" or "not seen". It says "not tried" if no run reached a verdict.
 
     Raises `ClusterError` if the store does not start in the very first run, because all other runs would probably fail
     too. A later failure to start may be temporary, so the next seed is tried.

@@ -16,8 +16,8 @@ from splitbrain.harness.runner.run import ReportPolicy, run_plan
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.progress import make_progress_reporter
 
-# A safety margin for predicting whether the next run will be the last in the time budget. The next run is assumed to
-# take the average duration times this factor.
+# The last run within a time budget must write an HTML report, so the harness has to guess which run will be the last.
+# To be safe, it assumes that the next run takes this many times as long as the average run.
 RUN_DURATION_MARGIN = 1.2
 
 

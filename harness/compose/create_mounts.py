@@ -82,8 +82,8 @@ class RunMounts:
             root = self.locate(storage)
             for folder, _, names in os.walk(root):
                 for copy in (Path(folder, name) for name in names):
-                    # Files that were created during the run must be kept. The user's folder has no such file to compare
-                    # with, so `filecmp.cmp` raises an error, which skips the deletion.
+                    # Delete the copy only if it still equals the user's original. A file that was created during the
+                    # run has no original. `filecmp.cmp` then raises `OSError`, and the file is kept.
                     with suppress(OSError):
                         if filecmp.cmp(copy, storage.original / copy.relative_to(root)):
                             copy.unlink()

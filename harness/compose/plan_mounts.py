@@ -65,8 +65,9 @@ def plan_mounts(deployment: Deployment) -> MountPlan:
     storages: dict[StorageKey, Storage] = {}
     for key, key_uses in uses.items():
         owner = _find_owner(key, key_uses)
-        # A volume's host folder is named after its mount point in the container, because volume names differ between
-        # nodes. A file then has the same relative path on every node, which is needed to track crashes by file path.
+        # Name the volume's host folder after its mount point, and not after the volume. For example, `db1` and `db2`
+        # may both be mounted at /data, on different nodes. Both folders are then called "data". The harness records by
+        # file path where it has crashed nodes, so the same file must have the same path on every node.
         target = next(mount.target for instance, mount in key_uses if not owner or instance.name == owner)
         name = _choose_storage_name(target, {storage.name for storage in storages.values() if storage.owner == owner})
         storages[key] = Storage(name, owner, key if isinstance(key, Path) else None)
@@ -100,10 +101,10 @@ def _list_declared_mounts(deployment: Deployment, instance: Instance) -> list[Mo
 
 
 def _find_storage_key(mount: Mount, copied_paths: set[Path]) -> StorageKey | None:
-    """Identifies the data behind a mount: returns a volume's name, or the host path that the run must copy.
+    """Returns the name of the mounted volume, or for a bind mount the host path that the run will copy.
 
-    A run copies each host path that a service may write to, so that the user's files stay unchanged. For any other host
-    path, the result is None.
+    A run works on a copy of each host path that a service may write to, so that the user's files stay unchanged.
+    Returns None for a bind mount that lies outside all of these `copied_paths`.
     """
     if mount.type == "volume":
         return mount.source
@@ -152,9 +153,9 @@ def _plan_instance_mounts(
             planned[mount.target] = PlannedMount(
                 mount.target, storages[key], str(source.relative_to(key)), mount.read_only
             )
-        # A mounted folder such as ./data may contain a folder that another service writes to, such as ./data/db. That
-        # service writes to the run's own copy of ./data/db. To make those writes visible here, the copy is mounted on
-        # top.
+        # Suppose that this container mounts ./data, and another service writes to ./data/db. To protect the user's
+        # files, those writes go to a copy of ./data/db, so this container would not see them. The copy is therefore
+        # mounted into this container too, where it hides the original ./data/db.
         for inner_path in copied_paths:
             storage = storages[inner_path]
             is_visible = not instance.is_node or storage.owner in {"", instance.name}

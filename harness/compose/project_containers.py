@@ -52,8 +52,8 @@ class Deployment(msgspec.Struct, frozen=True):
 def list_mounted_files(project: Project, service: Service, *, with_data_folders: bool = True) -> list[Path]:
     """Returns the host files that a service mounts. For a mounted folder, only its top-level files are returned.
 
-    If `with_data_folders` is False, folders that the service may write to are skipped. Use this to detect changes to
-    the project itself. Data files can change at any time, for example while the user is running the project.
+    Pass `with_data_folders=False` to skip the folders that the service may write to. This helps to detect whether the
+    user has edited the Compose project, because data files also change whenever the user merely runs the project.
     """
     sources = [
         mount.source

@@ -57,8 +57,9 @@ def ensure_service_images(
 ) -> dict[str, ServiceImage]:
     """Returns the image of each service, after building those that have a `build`. Raises `ClusterError`."""
     tags = _build_service_images(source, project, report_progress)
-    # Splitbrain gives the images that it builds its own tags. A service may refer to such an image by the tag in the
-    # Compose file, so this dict translates that tag to Splitbrain's tag.
+    # Splitbrain builds images under new tags, and not under the tags in the Compose file. But one service may use the
+    # image that another service builds, and name it by the Compose file's tag. This dict maps each such tag to the new
+    # one.
     tags_by_user_tag = {_add_default_tag(project.services[name].image): tag for name, tag in tags.items()}
     images = {}
     missing = []

@@ -27,8 +27,9 @@ from splitbrain.harness.containers.container_options import ContainerOptions
 # test load from reaching, say, a production database whose name is in an environment variable.
 NO_UPSTREAM_DNS = ("127.0.0.1",)
 NO_SEARCH_DOMAINS = (".",)
-# These resolver options make the lookup of an unknown name fail quickly. With `ndots`, Docker rejects an unknown name
-# at once if it has no dot. If the unknown name has a dot, Docker 20.10 never responds, so the timeout is kept short.
+# These resolv.conf(5) options make the lookup of an unknown host name fail quickly. `ndots:1` makes Docker reject an
+# unknown name without a dot, such as "db", at once. For an unknown name with a dot, Docker 20.10 never responds, so the
+# resolver gives up after one attempt of one second.
 FAIL_FAST_DNS_OPTIONS = ("ndots:1", "timeout:1", "attempts:1")
 NANO_CPUS_PER_CPU = 1_000_000_000
 

@@ -242,8 +242,8 @@ def _exclude_power_cuts_from_chaos(
     """
     if capabilities.survives_power_cuts:
         return faults
-    # The `disk` fault (I/O errors) ends by discarding the node's unsynced writes, just like a power cut. So chaos must
-    # leave out both fault types.
+    # This store does not promise to survive the loss of unsynced writes. Two fault types cause such a loss: power cuts,
+    # and I/O errors (`disk`), which end by discarding the node's unsynced writes.
     descriptions = {POWER.name: "power cuts", DISK.name: "failing disks"}
     # Power cuts are off by default for this store, but the user can turn them on by naming `power`. Naming `power:n2`
     # cuts the power of n2 only, and must not turn on random power cuts for the other nodes.

@@ -265,8 +265,9 @@ def mark_explicit_fields(plan: Plan, fields_set_by_user: Collection[str]) -> Pla
     changeable = list(FIELDS_DRAWN_BY_CHAOS) if CHAOS in plan.faults else []
     if plan.system != BUILTIN and CHAOS not in plan.faults:
         changeable.append("faults")
-        # The adapter may later change the number of nodes, the rate and the concurrency, but only if they still have
-        # their default values. So these fields need protection only if the user has asked for exactly the default.
+        # The adapter may later replace the default number of nodes, rate and concurrency. So if the user passes
+        # `--nodes 5` and 5 is also the default, that choice must be recorded, or the adapter could replace it. Any
+        # other value is safe without a record, because the adapter replaces only default values.
         changeable += [name for name in FIELDS_SET_BY_ROLES if getattr(plan, name) == getattr(Plan(), name)]
     changeable.append("promises")
     if plan.system != BUILTIN or CHAOS in plan.faults:

@@ -141,8 +141,8 @@ def _validate_named_faults(plan: Plan) -> None:
                 _validate_aimed_fault(plan, name)
             continue
         require_known_name("fault", name, (*suggestions, *FAULT_NAMES_BY_KIND), suggestions)
-        # A short name such as `isolate-leader` has already been expanded if only one fault type has it. So a short name
-        # that is still left here is ambiguous.
+        # The user may leave out the fault type, and write `isolate-leader` for `partition:isolate-leader`. Such short
+        # names were completed earlier, unless they fit several fault types. So any that remain are ambiguous.
         if name not in SCHEDULABLE_TYPES:
             choices = " or ".join(FAULT_NAMES_BY_KIND[name])
             raise UsageError(f"several fault types have the kind {name!r}; choose {choices}")

@@ -21,12 +21,14 @@ from splitbrain.harness.sim.env.environment_parameters import (
 from splitbrain.harness.util.units import MICROSECOND, MILLISECOND
 from splitbrain.raftnode.messages import Limits
 
-# Maps the clock drift that a leader's lease must tolerate, in parts per million, to the probability that a run uses
-# this value. A drift of 0 turns lease reads off.
+# Chooses whether a run uses lease reads. Each key is a value for `lease_drift`, and maps to its probability. The key 0
+# turns lease reads off. Any other key turns them on, and says how much clock drift the leases must tolerate, in parts
+# per million.
 LEASE_DRIFT_WEIGHTS = {0: 0.8, 110_000: 0.1, 600_000: 0.1}
 COMPACTION_PROBABILITY = 0.5
-# A simulated disk sometimes syncs slowly, even without a fault. On average, such a sync takes at most this long. With
-# slower syncs, even a correct cluster could fail the final liveness check, so only temporary faults may cause them.
+# Even without a fault, a simulated disk has an occasional slow sync. This constant caps the average duration of these
+# slow syncs. They continue after all faults are healed, so longer ones could make a correct cluster fail the final
+# liveness check.
 MAX_MEAN_LATE_SYNC_NS = 200 * MILLISECOND
 # In some runs, the nodes may have different Raft settings. `SHARED_LIMITS_PROBABILITY` is the chance that a node keeps
 # the cluster's settings anyway.

@@ -24,8 +24,8 @@ from splitbrain.harness.config.import_workload_file import (
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.workload import Workload
 
-# A user's workload may have one of these names, and then overrides the built-in workload of the same name. Users may
-# have chosen the name before the built-in workload existed, and their files must keep working.
+# A user's workload normally cannot have the name of a built-in workload. These names are exceptions, and the user's
+# workload wins. This keeps users' files working that were written before the built-in workload was added.
 REPLACEABLE_BUILT_IN_WORKLOADS = frozenset({"watch"})
 
 _source_files_by_workload: dict[str, str] = {}
@@ -108,8 +108,9 @@ def _validate_user_workload(workload: Workload, path: Path, file: str) -> None:
     if source is None:
         may_replace = workload.name in REPLACEABLE_BUILT_IN_WORKLOADS
     else:
-        # A workload name may be reused if either definition comes from an adapter. One process can test several
-        # adapters, which may use the same name. Each run then overwrites the name with its own adapter's workload.
+        # A user's workload of this name is already registered. Replacing it is allowed if the old or the new workload
+        # is defined in an adapter's file. One process can test several adapters that use the same workload name, and
+        # each run then registers the workload of its own adapter.
         may_replace = source == str(path) or bool({source, str(path)} & _adapter_files)
     if workload.name in WORKLOADS and not may_replace:
         raise UserWorkloadError(f"{file} has a workload {workload.name!r}, but that name is taken: choose another one")

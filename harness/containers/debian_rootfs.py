@@ -109,8 +109,8 @@ def _download_with_dependencies(packages: Sequence[str], apt_options: Sequence[s
         # libraries do. So try again without pretending.
         status_file.write_text("", encoding="utf-8")
         simulation = _run_apt(apt_options, simulate_install, work_folder)
-    # The dry run above may have used a dpkg status file with fake entries for unwanted packages. The file is emptied
-    # before the download, so that apt does not look for the fake versions.
+    # To keep unwanted packages out of the image, the status file may claim that they are installed, with made-up
+    # versions. Empty the file before the download, so that apt does not look for those versions.
     status_file.write_text("", encoding="utf-8")
     needed_packages = [line.split()[1] for line in simulation.splitlines() if line.startswith("Inst ")]
     _run_apt(apt_options, ["download", "-qq", *needed_packages], work_folder / "packages")

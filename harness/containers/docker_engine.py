@@ -131,9 +131,9 @@ def _is_owner_dead(labels: dict[str, str]) -> bool:
     except ProcessLookupError:
         return True
     except PermissionError:
-        # The pid now belongs to a process of another user. The check above found no matching start time, which has two
-        # possible causes. Either the pid has been reused, so the owner is dead. Or /proc hides the start time, and then
-        # the owner is assumed to be alive.
+        # A process with this pid exists, but belongs to another user. If its start time is visible, the check above has
+        # shown that it differs from the label. The pid was then reused, so the process that created the resource is
+        # dead. If /proc hides the start time, that process may still be alive, so the result is False.
         return bool(format_owner_process_label(int(pid)))
     return True
 

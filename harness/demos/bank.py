@@ -32,8 +32,8 @@ SHARED_ACCOUNT = ACCOUNTS[0]
 WITHDRAWALS = {"A": (ACCOUNTS[1], 70), "B": (ACCOUNTS[2], 50)}
 # The nodes to which client A and client B send their withdrawals.
 CLIENT_NODES = ("n1", "n2")
-# The demo's two clients use n1 and n2, so n3 must be the leader. A client that talked to the leader directly would
-# always get its withdrawal committed first.
+# The demo shows a race between two clients, which send their withdrawals to n1 and n2. If either node were the leader,
+# its client would always win. So the third node must be the leader.
 REQUIRED_LEADER = "n3"
 # The bug shows only if both withdrawals check the balance before either one is committed. Slow disks delay the commits
 # long enough for that.

@@ -48,8 +48,8 @@ class DamageRequest(msgspec.Struct, frozen=True):
     kind: DamageKind
     # `file` says which files may be damaged. It is a glob such as `wal/*.wal`, and must match the end of a file's path.
     file: str
-    # `place` says where to damage the file, from 0 (the start of its data) to 1 (the end). If the damage restores a
-    # block's old content, 0 is the first block that has changed, and 1 is the last.
+    # `place` says where to damage the file, from 0 (the start of its data) to 1 (the end). One kind of damage,
+    # `OLD_BLOCK`, undoes the changes to one block. For that kind, 0 means the first changed block and 1 the last.
     place: float
     # `seed` determines the random choices, such as which file to damage and which bit to flip.
     seed: int

@@ -39,11 +39,11 @@ def _unescape_mountinfo_field(field: bytes) -> str:
 
 
 def _find_in_data_folder(mounted_path: Path, source: str, data_folder: Path) -> str | None:
-    """Returns the path of a mount's source relative to the data folder, or None if the source lies outside.
+    """Returns where in the data folder a container's mount comes from, or None if it comes from elsewhere.
 
-    `source` may not be a valid host path, because the kernel reports it relative to the root of its file system. So
-    each suffix of `source` is tried inside the data folder, until one has the same inode as the mount. For the source
-    /a/b, the suffixes are ".", "b" and "a/b".
+    The kernel reports `source` relative to the root of its file system, so `source` may not be a valid host path. This
+    function therefore guesses. For the source /a/b, it tries DATA_FOLDER, DATA_FOLDER/b and DATA_FOLDER/a/b. The first
+    guess with the same inode as the mount is returned, as a relative path.
     """
     names = PurePosixPath(source).parts[1:]
     for start in reversed(range(len(names) + 1)):
@@ -80,8 +80,8 @@ class ContainerVolumes:
             existing_path = proc_path if Path(proc_path).exists() else str(Path(proc_path).parent)
             return self._translate(_read_container_path(existing_path)) is None
         except OSError:
-            # Only syncs of files in a volume are tracked. So if in doubt, assume that the file is in a volume.
-            # Otherwise a simulated power cut could discard data that the store has correctly synced.
+            # If in doubt, report the file as inside a volume, so that its syncs are recorded. A simulated power cut
+            # treats data without a recorded sync as unsynced, and could discard data that the store did sync.
             return False
 
     def _translate(self, path: PurePosixPath) -> PurePosixPath | None:

@@ -6,9 +6,9 @@ A crash is described by three things:
 - How it happens ("method"): for example, the node is killed just before the call.
 - When it happens ("phase"): for example, during a restart. A crash may be harmless in one phase and fatal in another.
 
-There is time for only a few dozen crashes, so their order matters. Each possible crash gets penalty points, which the
-code calls its cost. The crash with the fewest points is tried first. A crash that is likely to expose a bug starts with
-few points, and gets more each time that it is tried.
+There is time for only a few dozen crashes, so their order matters. Each possible crash has a score, called its cost,
+and the cheapest crash is tried first. A crash that is likely to expose a bug starts with a low cost. Its cost rises
+each time that it is tried.
 """
 
 from __future__ import annotations
@@ -59,13 +59,15 @@ METHOD_COSTS = {
         "error in": (1, 1, 2, 2, 1, 0, 0),
     }.items()
 }
-# Lowers the priority of crashing a node at a system call that simpler tests already cover. For example, during a
-# compaction, the compaction's own calls should be tested before an ordinary log sync.
+# Lowers the priority of crashing a node at a routine system call while the node is doing something special. For
+# example, a node keeps syncing its log during a compaction. Crashes at log syncs are already tested during normal
+# operation, so the compaction's own calls should come first.
 INHERITED_POINT_COST = 2
 # Lowers the priority of crashing a node while it creates or removes a short-lived temporary file.
 SCRATCH_FILE_COST = 3
-# Lowers the priority of a system call at which a different kill or power cut has already been tested. For example, once
-# a node was killed just before a rename, killing it just after that rename can wait.
+# A node can be crashed at the same system call in several ways, for example by a kill just before or just after a
+# rename. Once one kill or power cut has been tested at a call, this penalty postpones the other ways, so that untested
+# calls come first.
 OTHER_METHOD_TRIED_COST = 5
 # Lowers the priority of a crash each time that it is tried, so that untried crashes come first.
 REPEAT_COST = 12
@@ -79,42 +81,52 @@ RELATED_VIOLATION_COST = REPEAT_COST
 # The harness may wait to crash a node at a system call that never comes. Each such wait lowers the call's priority by
 # this amount. The priority is restored as soon as a node makes the call.
 MISS_COST = 6
-# A possible crash counts as very likely to find a bug if it has at most this many penalty points. Such crashes are
-# tested before the harness spends more time on discovering a serving node's rare system calls.
+# Possible crashes are ranked by a cost, and a low cost means that a crash is likely to find a bug. While a crash with
+# at most this cost is available, the harness tests it first. Only afterwards does the harness again let a serving node
+# run for longer, to discover rare system calls.
 PROMISING_COST = 2
-# To discover a node's system calls, the harness must let the node run, so it allows only the top-priority crashes.
-# During maintenance, such as a compaction, it also allows crashes with up to this many penalty points. Maintenance is
-# repeated after a crash, so the remaining calls can still be discovered.
+# The harness sometimes lets a node run in order to learn which system calls it makes. A crash would cut that short, so
+# only the crashes with the lowest cost (the highest priority) are allowed then.
+#
+# During maintenance, such as a compaction, crashes up to the cost given here are allowed too. They do little harm,
+# because the maintenance is repeated after a crash, and the remaining calls are seen then.
 EXPLORATION_COST_LIMITS = {NodePhase.MAINTENANCE: 1}
-# A serving node syncs its log so often that nearly every crash would happen at a log sync. So about one in this many
-# crash attempts waits for a rarer system call instead.
+# A serving node syncs its log so often that nearly every crash would happen at a log sync. So the harness sometimes
+# lets the log syncs pass, and waits for a rarer system call. It does that about once in this many attempts.
 ATTEMPTS_PER_EXPLORATION = 4
 # A system call counts as typical of a phase, such as a restart, if nodes make it often enough. With 1/4, the call must
 # have occurred in a quarter of the restarts that the harness has watched.
 TYPICAL_POINT_FRACTION = 1 / 4
 
-# The relative intervals at which each phase, such as restarting, is chosen for a crash. A small number means often.
-#
-# - Catching up is chosen often, because rarely executed code has the most bugs.
-# - `QUORUM` (restarting while needed for a majority) is chosen even more often. Each such test crashes the node only
-#   once, whereas a catch-up test crashes it several times.
-# - A plain restart is chosen rarely, because most crash faults crash the node again during its restart anyway.
-PHASE_WEIGHTS = {NodePhase.CATCH_UP: 0.7, NodePhase.QUORUM: 0.45, NodePhase.FOLLOWER: 3.0, NodePhase.RESTART: 3.0}
+# Controls how often a node is crashed during each activity (phase). A phase with half the weight is chosen twice as
+# often.
+PHASE_WEIGHTS = {
+    # A node is often crashed while it catches up on missed updates, because rarely executed code has the most bugs.
+    NodePhase.CATCH_UP: 0.7,
+    # A restart of a node that the majority depends on is chosen most often. The reason is that each such test crashes
+    # the node only once, whereas a catch-up test crashes it several times.
+    NodePhase.QUORUM: 0.45,
+    NodePhase.FOLLOWER: 3.0,
+    # A plain restart is chosen rarely, because restarts get tested anyway: after most crashes, the harness crashes the
+    # node a second time while it restarts.
+    NodePhase.RESTART: 3.0,
+}
 DEFAULT_PHASE_WEIGHT = 1.5
-# Crashing a node in these phases takes long to set up. Before a node can catch up, it must miss many updates. Before a
-# node is needed for a quorum, other nodes must be taken down.
+# The situations that take a long time to set up before a node can be crashed in them. For `CATCH_UP`, the node must
+# first miss many updates. For `QUORUM`, other nodes must first be taken down, so that a majority depends on this node.
 SLOW_PHASES = frozenset({NodePhase.CATCH_UP, NodePhase.QUORUM})
-# The phases in `SLOW_PHASES` take long to set up, so they are mainly used for kills and power cuts. For blocked system
-# calls, I/O errors and crashes at write(2), the chance of choosing such a phase is divided by this factor.
+# Some situations take a long time to set up, such as a node that has missed many updates (see `SLOW_PHASES`). That time
+# is mainly spent on kills and power cuts. Other faults use these situations this many times less often: blocked system
+# calls, I/O errors, and crashes at write(2).
 SLOW_PHASE_WEIGHT_FACTOR = 8
-# Little is left to find in a phase, such as restarting, once each of its system calls has been tested with a crash. The
-# phase is then chosen less often, by this factor.
+# Suppose that nodes have been crashed at every system call that they make while restarting. More crashes during a
+# restart will find little, so they become this many times rarer. The same goes for a node's other activities.
 EXHAUSTED_PHASE_WEIGHT_FACTOR = 2
-# A phase, such as restarting, is chosen less often by this factor if every crash in it would probably just expose a
-# known bug again.
+# Suppose that any crash of a restarting node would probably just expose a known bug again. Crashes during a restart
+# then become this many times rarer. The same goes for a node's other activities.
 FAILING_PHASE_WEIGHT_FACTOR = 8
-# The next crash goes to a phase, such as restarting, that has had few attempts so far. An attempt that fails to crash
-# the node is counted this many times, so that the harness moves on to other phases.
+# The harness takes turns crashing nodes during different activities, such as restarting and leading. If an attempt ends
+# without a crash, the activity is charged this many turns instead of one, so that other activities go first.
 SELECTIONS_PER_ATTEMPT_WITHOUT_CRASH = 3
 
 
@@ -182,11 +194,12 @@ class PhaseRecord(msgspec.Struct):
     """Holds the crash statistics of all file system calls that nodes make in one phase, such as restarting."""
 
     attempt_count: int = msgspec.field(default=0, name="visits")
-    # `exploration_count` counts the attempts in which the node was crashed later than planned, or not at all. The node
-    # then runs for longer, so the harness sees more of its system calls.
+    # `exploration_count` says how often the harness could watch a node for a long time, and so learn which system calls
+    # the node makes. It counts the attempts in which the crash came later than planned, or never.
     exploration_count: int = msgspec.field(default=0, name="empty_visits")
-    # `selection_counts` says how often this phase of a node, such as restarting, was chosen for a crash. The keys are
-    # fault types, such as "kill" or "power". Faults that target a write(2) or similar call all use the key "write".
+    # `selection_counts` says how often each fault type has tried to crash a node in this phase, such as restarting. An
+    # example is {"kill": 3, "power": 1}. Crashes at write(2) and similar calls are counted under "write", whatever
+    # their fault type.
     selection_counts: dict[str, int] = msgspec.field(default_factory=dict, name="turns")
     points: dict[str, PointRecord] = {}
 
@@ -326,11 +339,11 @@ class CrashChoice(msgspec.Struct, frozen=True):
     # `methods` says how to crash the node at each system call. For example, {"sync wal/*.wal": "kill before"} kills the
     # node just before it syncs its log. A key without a path, such as "sync", is the default for all other files.
     methods: dict[str, str]
-    # `avoid` lists exceptions to the plan. For example, it can spare `sync wal/*.wal` when any other sync crashes the
-    # node.
+    # The node is never crashed at the system calls in `avoid`. For example, `methods` may crash the node at any sync,
+    # while `avoid` exempts the frequent `sync wal/*.wal`.
     avoid: frozenset[str] = frozenset()
-    # `wanted` lists the system calls that are expected to trigger the crash. If the node makes none of them, the wait
-    # was wasted, so these calls get a lower priority in later crashes.
+    # `wanted` lists the known system calls at which the harness hopes to crash the node. If the node makes none of
+    # them, the attempt is wasted. These calls then get a lower priority when later crashes are planned.
     wanted: tuple[str, ...] = ()
 
     def method_at(self, point: str) -> str | None:
@@ -360,8 +373,9 @@ class CrashCoverage:
         self.attempts: list[CrashAttempt] = []
         self._record_of_all_roles = CoverageRecord()
         self.role = ""
-        # Earlier runs may have seen system calls that never occur in this run, for example because of other store
-        # settings. This dict lists the calls that probably will not occur, by kind of node and by phase.
+        # The harness learns from earlier runs at which system calls it can crash a node. Some of those calls may never
+        # occur in this run, for example because the store's settings differ. Waiting for them would waste time, so they
+        # are listed here, for each kind of node and each activity (such as restarting).
         self._unreachable_points: dict[tuple[str, NodePhase], set[str]] = defaultdict(set)
         self._lock = threading.Lock()
 
@@ -429,8 +443,8 @@ class CrashCoverage:
             extra_costs[point] += INHERITED_POINT_COST
         for point in self._phase_record(phase).scratch_file_points.intersection(candidates):
             extra_costs[point] += SCRATCH_FILE_COST
-        # The candidates also include bare call names without a path, such as "sync". These allow a crash when the node
-        # uses a file that no run has seen yet.
+        # Find the best way to crash the node at each known call, such as `sync wal/*.wal`. Do the same for each bare
+        # call name, such as "sync", so that the node can also be crashed at a file that no run has seen yet.
         cheapest = {
             point: _find_cheapest_method(point, known_points.get(point), methods, extra_costs[point])
             for point in (*candidates, *call_kinds)
@@ -468,13 +482,13 @@ class CrashCoverage:
         return (record.selection_counts.get(fault_kind, 0) + 0.5) * weight
 
     def _should_explore_phase(self, phase: NodePhase, cheapest_known_cost: int) -> bool:
-        """Returns whether the next attempt should mostly let the node run, to discover more of its system calls.
+        """Returns whether to hold back most crashes in the next attempt, to learn which system calls the node makes.
 
-        The harness cannot see the calls that would have followed a crash. So it returns True until a node has once run
-        through the phase, such as a restart, without an early crash.
+        A crash hides all calls that would have followed it. So the result is True until the harness has watched one
+        node go through `phase`, such as a restart, without crashing early.
 
-        For a serving node, the discovery is repeated regularly. Otherwise the node would always crash at a frequent log
-        sync, and never get as far as a compaction.
+        For a node that serves clients, the result is also True at regular intervals. Otherwise the node would always
+        crash at a frequent log sync, and never get as far as a compaction.
         """
         record = self._phase_record(phase)
         if not record.exploration_count:
@@ -495,13 +509,14 @@ class CrashCoverage:
             return set()
         typical_points = {point for serving in SERVING_PHASES for point in self._phase_record(serving).typical_points}
         if phase == NodePhase.CATCH_UP:
-            # Catching up begins with a restart. Plain restarts already test those system calls, so they get a low
-            # priority here. Log syncs and other calls of a serving node keep their priority, because they now store the
-            # updates that the node has missed.
+            # A node that catches up first restarts, and then stores the updates that it has missed. The system calls of
+            # the restart get a low priority, because plain restarts already test them. The calls of normal operation,
+            # such as log syncs, keep their priority, because here they store the missed updates.
             typical_points = self._phase_record(NodePhase.RESTART).typical_points - typical_points
         known_points = self._phase_record(phase).points
-        # A routine call keeps its priority if it directly follows a call that is specific to this phase. For example, a
-        # sync right after a compaction's rename is part of the compaction, and is worth testing.
+        # Frequent system calls, such as log syncs, are already tested elsewhere and normally get a low priority. But
+        # suppose that a sync directly follows a rename that happens only in a compaction. That sync is then part of the
+        # compaction and is worth testing, so it is left out of the result.
         specific_points = known_points.keys() - typical_points
         return {
             point

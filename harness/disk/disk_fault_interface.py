@@ -52,11 +52,11 @@ class TrapSpec(msgspec.Struct, frozen=True):
     only: str | None = None
     # If `pattern` is set, such as `sync wal/*.wal`, the node is paused or given an error only at matching system calls.
     pattern: str | None = None
-    # `modes` says what happens at specific system calls, such as stopping the node before the call. The key `sync
-    # wal/*.wal` applies to syncs of those files, and the key "sync" to syncs of any other file.
+    # `modes` maps system calls to actions, such as stopping the node before the call. A key can name certain files, as
+    # in "sync wal/*.wal". A key without a path, such as "sync", covers all other files.
     modes: dict[str, TrapMode] = {}
-    # The breakpoint ignores these system calls while the node is starting, that is, until `Disks.end_startup` is
-    # called.
+    # The node is never stopped at these system calls while it is still starting. The start ends when
+    # `Disks.end_startup` is called.
     startup: frozenset[str] = frozenset()
 
     def mode_at(self, point: str) -> TrapMode | None:
@@ -122,8 +122,8 @@ class Disks(Protocol):
     def prepare_power_cut(self, node: str) -> None:
         """Makes sure that the next simulated power cut will know exactly which data was synced.
 
-        A power cut is simulated by restoring a backup of each file. From this call until the power cut, the backup is
-        updated at every sync. That slows the node down, so at other times some of these updates are skipped.
+        A power cut is simulated by restoring a backup of each file. Backups slow the node down, so normally not every
+        sync gets one. From this call until the power cut, every sync does.
         """
         ...
 

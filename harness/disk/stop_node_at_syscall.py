@@ -33,8 +33,8 @@ class CrashTrap:
         self._seen_points: dict[str, None] = {}  # This dict serves as an ordered set.
         self._calls_since_new_point = 0
         self._fired_at: str | None = None
-        # The seccomp listener that reported the call at which the node was stopped. Only calls from this listener are
-        # blocked. A restarted node has a new listener, so it runs normally.
+        # Identifies the stopped process by its seccomp listener. If the node is killed and restarted, the new process
+        # has a different listener, so its system calls are not blocked.
         self._fired_listener: SeccompListener | None = None
         self._stopping_thread_id: int | None = None
         self._blocked_calls: list[tuple[SeccompListener, SystemCall]] = []

@@ -49,8 +49,8 @@ class SyncEffect(msgspec.Struct, frozen=True):
     # `path` leads to the file through /proc. It is None if the call syncs all files.
     path: str | None = None
     is_sync_write: bool = False
-    # The byte range that a synchronous write covers. If `end_offset` is 0, all writes to the file are treated as
-    # synchronous, as after an open() with O_DSYNC.
+    # The byte range that a synchronous write makes durable. An `end_offset` of 0 means that no range is known, for
+    # example for an open() with O_DSYNC. To be safe, all writes to the file then count as durable.
     start_offset: int = 0
     end_offset: int = 0
     may_create: bool = False  # The call is an open() with O_CREAT, so the file may not exist yet.

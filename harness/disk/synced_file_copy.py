@@ -1,9 +1,9 @@
 """Keeps a copy of one file as of its last sync, and decides which unsynced changes survive a power cut.
 
-The store has to wait while the file is copied. So if the file is synced very often, the copy is postponed, at the
-latest until the power cut. Synced data is therefore never lost.
+The store has to wait while the file is copied. So if the file is synced very often, most syncs only mark the copy as
+out of date. A copy with this mark is always refreshed before a power cut is simulated, so synced data is never lost.
 
-A postponed copy may also include data that was never synced. This is harmless, because a real disk may save data
+Such a late copy may also include data that was never synced. This is harmless, because a real disk may save data
 without a sync too.
 """
 
@@ -27,14 +27,15 @@ from splitbrain.harness.disk.sparse_files import (
 # To simulate power cuts, a file is backed up when the store syncs it, and the store has to wait meanwhile. The backups
 # of a file are limited to this fraction of the wall-clock time.
 MAX_COPY_TIME_FRACTION = 0.01
-# A file is copied when it is synced, so that a power cut can be simulated later. This is the minimum average interval
-# between two copies of the same file.
+# A file is copied when it is synced, so that a power cut can be simulated later. To limit the slowdown, each file is
+# copied at most once per this many seconds, apart from short bursts.
 MIN_COPY_INTERVAL_SECONDS = 0.25
-# Backups of a synced file are rate limited by a token bucket, which holds this many seconds of credit. A file that is
-# rarely synced can therefore be backed up at once.
+# Copying a file at each sync is slow, so copies are rate limited. A file that has not been copied for a while saves up
+# its unused time, up to this many seconds. Its next few syncs can then each be copied without delay.
 COPY_BURST_SECONDS = 2.0
-# If a file is synced nonstop, its backup is postponed until there has been no sync for this long. An earlier backup
-# would be out of date right away.
+# A file is copied when it is synced, so that a power cut can be simulated later. During a rapid series of syncs, each
+# copy would be out of date right away. So once a sync has skipped its copy, the following syncs skip theirs too, until
+# there is a gap of this length between two syncs.
 MIN_SYNC_PAUSE_SECONDS = 0.1
 CHANGE_SURVIVAL_PROBABILITY = 0.5
 
@@ -101,9 +102,9 @@ class DurableFile:
             if current_size > synced_size:
                 lost_blocks += self._copy_surviving_appends(copy_fd, synced_size, current_size, rng)
             elif current_size < synced_size:
-                # The file was truncated after its last sync, and the truncation may or may not survive the power cut.
-                # If the file also had a synchronous write, the truncation is kept, because that write may have
-                # committed the new size.
+                # The file was truncated after its last sync, so a power cut may undo the truncation. But a synchronous
+                # write since that sync may have made the new file size durable. After such a write, the truncation
+                # therefore always survives.
                 if self.sync_written_blocks or _does_change_survive(rng):
                     os.ftruncate(copy_fd, current_size)
                 else:

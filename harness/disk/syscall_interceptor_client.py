@@ -62,8 +62,8 @@ class DiskDaemonClient:
     ) -> None:
         """Sets up the interception of a starting node's file system calls.
 
-        `launcher_socket` leads to the process that launches the node. This method sends that process a seccomp filter.
-        It then passes the socket to the daemon that will handle the intercepted calls.
+        `launcher_socket` leads to the process that launches the node. This method first sends a seccomp filter over the
+        socket. Then it hands the socket to the daemon that will handle the intercepted calls.
         """
         if node not in self._daemons:
             name = f"the disk daemon of {node}"

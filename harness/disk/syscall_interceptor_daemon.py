@@ -147,7 +147,8 @@ class NodeDisk:
         """Quickly handles an fsync of a file that is synced very often. Returns False if the shortcut does not apply.
 
         Normally a synced file is backed up, so that a simulated power cut can restore it. The shortcut only counts the
-        sync, and leaves the backup to a later sync or to the power cut.
+        sync and marks the backup as out of date. No synced data is lost, because the backup is refreshed later, at the
+        latest just before the power cut discards anything.
         """
         if call.name not in FSYNC_SYSCALLS or self._sync_faults:
             return False
@@ -204,9 +205,9 @@ class NodeDisk:
         continued_at = time.monotonic()
         sync.listener.continue_call(sync.call)
         for effect in effects_on_new_files:
-            # The node is creating a file with O_DSYNC, so a power cut must not discard any write to that file. If the
-            # file cannot be found, the node has probably renamed it already. Its new name is unknown, so all new files
-            # are then protected in the same way.
+            # The node is creating a file with O_DSYNC, so every write to that file must survive a power cut. If the
+            # file does not appear under the expected name, the node has probably renamed it already. Any new file could
+            # then be the one, so the writes to all new files are made to survive.
             if not self._record_effect_after_creation(effect):
                 self._durable_state.assume_sync_writes_for_new_files(continued_at)
 
@@ -236,8 +237,8 @@ class NodeDisk:
             else:
                 self._durable_state.record_sync(effect.path)
         except (FileNotFoundError, ProcessLookupError):
-            # The file does not exist. For an fsync, there is then nothing to do. But open(O_DSYNC) may be about to
-            # create the file, so in that case False tells the caller to try again.
+            # The file does not exist. An fsync then has nothing to record, so the work is finished (True). But an
+            # open() with O_DSYNC may be about to create the file, so its work is not finished yet (False).
             return not effect.is_sync_write
         except OSError as error:
             self._tracking_error = f"the synced data could not be copied: {error}"

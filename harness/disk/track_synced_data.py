@@ -120,10 +120,12 @@ class DurableState:
         return True
 
     def record_deferred_names(self) -> None:
-        """Marks all current file names as durable, if the harness postponed this work when it saw an fsync.
+        """Records which files exist now, so that they keep their names after a simulated power cut.
 
-        The names as of that fsync were not saved, so the current names are used. A file that was created or renamed
-        since the fsync therefore counts as durable too.
+        Every fsync makes earlier creations, renames and removals of files durable. To save time, frequent fsyncs skip
+        listing the data folder, and this method makes up for that. It does nothing if no listing was skipped.
+
+        Because the listing is late, a file that was created or renamed after the fsync counts as durable too.
         """
         if self._has_deferred_names:
             self._update_journaled_names()
@@ -176,9 +178,11 @@ class DurableState:
     def assume_sync_writes_for_new_files(self, since_time: float) -> None:
         """Treats every write to a recently created file as durable, so that a power cut cannot wrongly discard it.
 
-        This is needed if the store creates a file with O_DSYNC and renames it at once, so that the harness cannot tell
-        which file it is. "Recently" means that the harness first saw the file at or after `since_time`, a
-        `time.monotonic` value.
+        Suppose that the store creates a file with O_DSYNC, and renames it before the harness has looked it up. All
+        writes to that file are durable, but the harness cannot tell which of the new files it is. So all new files are
+        protected.
+
+        A file is new if the harness first saw it at or after `since_time`, a `time.monotonic` value.
         """
         self._update_journaled_names()
         for file in self._files.values():
@@ -382,8 +386,8 @@ def _with_current_modes_and_owners(tree: FileTree, current_names: dict[Path, os.
     updated_tree = dict(tree)
     for path, entry in tree.items():
         status = statuses.get(entry.inode)
-        # The inode number of a removed symbolic link may now belong to another file. So the current status is used only
-        # if the file type is unchanged.
+        # Files are matched by inode number. But a removed symbolic link's number may have been reused for an unrelated
+        # file. So the mode and owner are taken over only if the file type is still the same.
         if status and stat.S_IFMT(status.st_mode) == stat.S_IFMT(entry.status.st_mode):
             updated_tree[path] = entry._replace(status=status)
     return updated_tree

@@ -99,8 +99,9 @@ class PairedRuns(msgspec.Struct, frozen=True):
     a: str
     b: str
     runs: Sequence[tuple[str, RunMetrics]]  # Each run is tagged with its side, "a" or "b".
-    # An optional function that returns a run's new failures, meaning those that the user has not marked as known. If it
-    # is set, any new failure of the tested build fails the comparison, even if the baseline build has it too.
+    # An optional function that lists the failures of a run, except those that the user has marked as known. If the
+    # function lists any failure for the tested build, the comparison fails. Whether the baseline build has the same
+    # failure does not matter.
     find_new_signatures: NewSignatureFinder | None = None
 
     def select_runs_of_side(self, side: str) -> list[RunMetrics]:
@@ -150,11 +151,11 @@ def estimate_metric_ratios_between_builds(pairs: PairedRuns) -> dict[str, Ratio]
     is_real_cluster = any(run.record.cluster != "sim" for _, run in pairs.runs)
     ratios = {}
     for key in METRIC_KEYS:
-        # `ALPHA` is the allowed chance that any confidence interval is wrong, and is split among the metrics. Median
-        # latency matters most and gets 1/3 of it. The other metrics share 1/2.
+        # The chance that any of the confidence intervals is wrong must stay below `ALPHA`, so the metrics share that
+        # error budget. Median latency matters most and gets 1/3 of the budget. The other metrics together get 1/2.
         #
-        # The remaining 1/6 is a safety margin. A comparison can stop early when its runs agree by luck, and its
-        # intervals are then slightly too narrow.
+        # The last 1/6 is left unused, which widens the intervals a little. This makes up for stopping as soon as the
+        # results look precise: the runs may have agreed by luck, which makes the intervals too narrow.
         alpha = ALPHA / 3 if key == PRIMARY_METRIC else ALPHA / 2 / (len(METRIC_KEYS) - 1)
         is_timing = key not in {"availability", "written"}
         min_spread = MIN_REAL_CLUSTER_SPREAD if is_real_cluster and is_timing else 0.0
@@ -196,8 +197,8 @@ def check_performance_limits(
         if not any(value > 0 for value in values_a | values_b):
             continue
         if {0} in (values_a, values_b):
-            # This metric was zero in every run of one build, so the ratio between the builds is meaningless. Instead,
-            # the tested build (B) fails the user's limit on this metric if it is worse than the baseline at all.
+            # A limit such as "at most 20 % worse" cannot be applied, because one build measured zero in every run. So
+            # the tested build (B) exceeds the limit if it is the worse of the two builds, by any amount.
             is_b_better = (values_a == {0}) == metric.more_is_better
             statuses[metric.name] = LimitStatus.KEPT if is_b_better else LimitStatus.EXCEEDED
         else:
