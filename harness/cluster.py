@@ -51,7 +51,8 @@ class OperationRequest(msgspec.Struct, frozen=True):
     # `keys_hold_lists` is True for a transaction whose keys hold lists rather than single values.
     keys_hold_lists: bool = msgspec.field(default=False, name="lists")
     # Normally, if a node refuses a request or is unreachable, the client tries another node. If `stop_at_refusal` is
-    # set, it gives up instead. Tests of adapters use this to be sure that an update was not applied by such a retry.
+    # set, the client gives up instead. Tests of adapters use this to verify that a refused update really had no effect.
+    # With retries, they could not tell which attempt had changed the store.
     stop_at_refusal: bool = False
     # True for workloads with user-defined invariants. The operation's `value` is then a dict of keyword arguments for
     # the adapter's method. The method's return value goes into the history as JSON, without further conversion.
@@ -140,9 +141,9 @@ class Trigger(msgspec.Struct, frozen=True):
     """
 
     on: str
-    # The trigger fires at the nth occurrence of the event `on`, counted from the start of the run. A trigger that ends
-    # a fault cannot fire before the fault has started. If the nth occurrence is too early for that, the trigger waits
-    # for the next one during the fault.
+    # The trigger fires at the nth occurrence of the event `on`, counted from the start of the run. There is one
+    # exception, for a trigger that ends a fault. If the nth occurrence came before the fault started, the fault ends at
+    # the first occurrence after its start.
     nth: int = 1  # For example, with `nth=2` the trigger fires the second time that the event occurs.
     after: int = 0  # `after` is the delay after the event, in nanoseconds.
     # The deadline for the event, in nanoseconds since the start of the run. With 0, the trigger waits for as long as
@@ -294,10 +295,10 @@ VIRTUAL_TIME = ClusterTiming(
 
 
 class ClusterCapabilities(msgspec.Struct, frozen=True):
-    """Describes what a kind of cluster can guarantee and observe.
+    """Describes how one kind of cluster, such as local processes or the simulator, behaves and what it supports.
 
-    To get this information, pass the name of the kind to `cluster_capabilities`. No running cluster is needed, because
-    the harness also uses the information to plan a run and to analyze it afterwards.
+    `cluster_capabilities` looks this up by name, without a running cluster. So the harness can also use it while
+    planning a run, and while analyzing the run afterwards.
     """
 
     # If set, running the same scenario again gives exactly the same run, on every machine.
@@ -369,8 +370,9 @@ class Cluster(Protocol):
         Every client is assigned to one node, and stays on that node's side of every partition. So both sides of a
         partition receive requests.
         """
-        # A client follows a redirect by the leader's name, and ignores the address in the response. This keeps the
-        # client on its own network link, where partitions apply to it.
+        # When a node redirects a client to the leader, the client takes only the leader's name from the response. The
+        # address in the response could lead over a different network link, where the client's partitions would not
+        # apply.
 
     def inject(self, fault: Fault) -> None:
         """Resolves the targets of a fault and starts it without blocking. `poll` reports its progress."""

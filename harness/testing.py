@@ -256,8 +256,7 @@ class ClusterUnderTest:
         first.
         """
         if self._workload.invariants is not None:
-            # This method undoes the conversion of values to text. Workloads with user-defined invariants skip that
-            # conversion, so their values are already correct.
+            # Workloads with user-defined invariants do not pass their values as text, so there is no type to restore.
             return value
         if isinstance(value, list | tuple):
             return [self._restore_original_element(element) for element in value]
@@ -293,8 +292,8 @@ class ClusterUnderTest:
             self._cluster.heal(fault.id)
             self._active_faults.discard(fault.id)
             self._await_fault_phase(fault.id, FaultPhase.HEAL_CONFIRMED, f"the cluster did not recover from {fault.id}")
-        # A crash or power cut may have stopped the recording of the nodes' file system calls, so restart it. Without
-        # the recording, a test could not pause a node at a chosen call.
+        # A test can pause a node at a file system call, which it picks from a recording of the node's calls. A crash or
+        # power cut may have stopped that recording, so start recording again.
         self.record_crash_points()
 
     def _build_fault(self, name: str) -> Fault:
@@ -460,7 +459,11 @@ class ClusterMarkArguments(msgspec.Struct, frozen=True, forbid_unknown_fields=Tr
 
 
 def _load_workload(name_or_file: str) -> str:
-    """Returns the workload's name for NAME, FILE.py or FILE.py:NAME, after loading the file. Raises `UsageError`."""
+    """Resolves a test's workload argument to a workload name. Raises `UsageError` if it is unknown or ambiguous.
+
+    The argument is either a name such as "register", or a Python file such as "bank.py", which is then loaded. If the
+    file defines several workloads, the argument must select one, as in "bank.py:transfers".
+    """
     file, separator, name = name_or_file.partition(".py:")
     if separator:
         return require_known_name("workload", name, copy_plan_with_workloads(Plan(), [f"{file}.py"]).workloads)

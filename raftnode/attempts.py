@@ -76,9 +76,9 @@ class Got(msgspec.Struct, frozen=True):
 
         - The operation was executed, the request was invalid, or the node reported an internal error.
         - A membership change failed because a new node did not catch up.
-        - A buggy node claims that a timed-out write certainly had no effect, although the write could still be
-          committed. If the client retried and succeeded, the history would show a success, and the checker would never
-          see the false claim.
+        - A write timed out, and the response says that it certainly had no effect. Only a buggy node says this, because
+          the write could still be committed. The client stops so that the checker sees the false claim. A successful
+          retry would hide it.
         """
         if self.status == 504:
             return self.error == "not-caught-up" or (self.definite and method != "GET")

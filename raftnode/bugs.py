@@ -341,7 +341,7 @@ def duplicate_ack_early(_message_kind: str, last_write_number: int, has_unwritte
 )
 @planted(0, RAFT.durable_index_after_truncation)
 def stale_persist_counts(last_written_index: int, _truncated_from: int) -> int:
-    """Wrongly treats new log entries as durable when a disk write of the entries that they replaced finishes.
+    """Wrongly counts a replaced log entry's disk write as if it had stored the new entry.
 
     For example, entry 7 is being written to disk when a new leader replaces it. The old write then finishes, and the
     node believes that the new entry 7 is on disk.

@@ -45,8 +45,8 @@ from .client_addresses import ClientAddresses
 
 ATTEMPT_TIMEOUT_NS = 2_500_000_000  # The timeout of one attempt is slightly longer than a node's own request timeout.
 MIN_DEADLINE_NS = 50_000_000
-# After one of these errors, a write has certainly changed nothing, even if the client sent it several times. The
-# cluster executes a write only once, and returns the same result for every retry.
+# After one of these errors, a write has certainly changed nothing, even if the client sent it several times. No earlier
+# attempt can have succeeded: the cluster executes a write only once, so the retry would have returned that success.
 _STATE_MACHINE_ERRORS = frozenset({"cas-mismatch", "wrong-type", "key-not-found", "answer-too-large"})
 _encode = msgspec.json.Encoder().encode
 

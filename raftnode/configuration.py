@@ -133,8 +133,9 @@ def add_data_directory_ids(configuration: Configuration, reported: dict[str, int
     `reported` maps member names to ids. An id that the configuration already has is never replaced.
     """
     members = {member.id: member for member in configuration.members}
-    # `reported` may also hold two settings: the cluster id and the session limit. A configuration stores each setting
-    # as an extra item in its member list (see `SETTINGS`), so this loop adds the settings too.
+    # This loop also copies two cluster settings, if `reported` has them: the cluster id and the maximum number of
+    # client sessions. They need no special code, because a configuration stores each setting as a fake member (see
+    # `SETTINGS`).
     for node_id, incarnation in reported.items():
         member = members.get(node_id, Member(node_id))
         if not member.incarnation:

@@ -74,8 +74,8 @@ def on_leader_disconnected(core: Core, now: int) -> None:
     limits = core.limits
     if limits.hint and limits.pre_vote and not limits.lease_drift and core.role == FOLLOWER:
         _set_leader(core, "")
-        # Start the pre-vote after a random delay of one to three times `limits.hint`. The randomness keeps the
-        # followers from all becoming candidates at once.
+        # Start the pre-vote after a random delay, so that the followers do not all become candidates at once. The
+        # configured minimum delay is `limits.hint`, and the maximum is three times as long.
         span_ns = limits.election_max - limits.election_min + 1
         early_at = now + limits.hint + 2 * limits.hint * (core.election_timeout_ns - limits.election_min) // span_ns
         core.election_at = max(min(core.election_at, early_at), core.bound_until)

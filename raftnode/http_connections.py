@@ -33,8 +33,9 @@ MAX_PIPELINED_REQUESTS = 32  # reading pauses while a connection has more reques
 MAX_BUFFERED_BYTES = 256 * 1024 * 1024
 MAX_CONTENT_LENGTH_DIGITS = 18
 BACKLOG = 1024
-# The node listens on this many duplicates of its socket, and each accepts one connection per iteration of the event
-# loop. Keep the number low: a single new client wakes all duplicates, and all but one call `accept` in vain.
+# The event loop accepts only one connection per listening socket in each iteration. To accept clients faster, the node
+# listens on this many copies of its socket. Keep the number low, because a single new client makes the loop call
+# `accept` on every copy, and only one call succeeds.
 ACCEPTS_PER_ITERATION = 4
 
 _STATUS_LINES = {
@@ -227,8 +228,9 @@ class RequestReader:
         )
 
     def on_chunk_header(self) -> None:
-        # Assume that HTTP trailers come next, because the parser does not say whether this is the body's last chunk. If
-        # more body data arrives, `on_body` clears the flag again.
+        # The last chunk of a body may be followed by HTTP trailers, which count towards the header size limit. The
+        # parser does not say which chunk is the last, so assume that this one is. If body data follows after all,
+        # `on_body` resets `_in_fields`.
         self._in_fields = True
 
     def on_body(self, part: bytes) -> None:
@@ -246,8 +248,8 @@ class RequestReader:
         if self.is_finished:
             return
         if self._parser.should_upgrade() and method != "CONNECT":
-            # Do not queue a request to switch protocols yet. `_ignore_upgrade` parses it again without its Upgrade
-            # header, and it is queued then.
+            # The client wants to switch protocols, which this server does not support. `_ignore_upgrade` will parse the
+            # request again without its Upgrade header. The request is queued then, so do not queue it now.
             return
         target = self._target
         if not target.startswith(b"/"):

@@ -30,8 +30,8 @@ class Grown:
     def __init__(
         self, head: list[Any], full_chunks: tuple[list[Any], ...] = (), tail: list[Any] | None = None, size: int = 0
     ) -> None:
-        # The elements that the list had before the first append. They are not split into chunks. They all came from one
-        # request or one piece of a snapshot, and both have a size limit, so this list is never huge.
+        # `head` holds the initial elements, from before the first append. It is never huge, so it need not be split up:
+        # it came from a single request or a single piece of a snapshot, and both have a size limit.
         self._head = head
         self._full_chunks = full_chunks
         self._tail = tail or []

@@ -114,8 +114,9 @@ def cached_answer(session: Session, sequence: int, proposed: bool) -> Answer | N
     Returns None for a new request. A session stores only its last response, so a retry of an older request gets an
     error.
     """
-    # `proposed` is true when the leader has only just received the request. Do not look for a retry at that stage. The
-    # first copy of the request may not have been applied yet, so the session would not show it.
+    # Retries are detected when a request is applied, not when the leader receives it (`proposed`). When a retry
+    # arrives, the original request may still be waiting in the log. Its response is not stored yet, so the retry would
+    # look like a new request.
     if proposed or sequence > session.sequence:
         return None
     if sequence == session.sequence and session.answer is not None:
@@ -344,8 +345,8 @@ def apply(machine: Machine, state: State, entry: Entry, index: int, local_limit:
     if type(command) is Register:
         entry_limit = 0
         if identity is not None:
-            # An entry that opens a session needs no sequence number. So the leader reuses `identity.sequence` to store
-            # the maximum number of sessions.
+            # The leader writes the maximum number of sessions into the log entry, so that all nodes enforce the same
+            # limit. It uses the field `identity.sequence`, which an entry that opens a session does not otherwise need.
             entry_limit = identity.sequence
         return _open_session(state, index, machine.session_limit(entry_limit, local_limit))
     if identity is None:

@@ -217,8 +217,8 @@ def _reply_when_applied(core: Core, token: int) -> None:
 def drop_superseded_configurations(core: Core) -> None:
     """Forgets old cluster configurations once a newer one is committed and applied."""
     configurations = core.configurations
-    # Keep each configuration until the next one is applied, because a snapshot needs the configuration at the applied
-    # index. Also wait until the next one is committed, because a deliberately buggy node may apply entries too early.
+    # A configuration can be forgotten once the next one is applied. Until then, a snapshot would still need the old
+    # one. Applied normally implies committed, but a deliberately buggy node may apply entries too early, so check both.
     bound = min(core.applied, core.commit)
     while len(configurations) > 1 and configurations[1][0] <= bound:
         del configurations[0]

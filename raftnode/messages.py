@@ -219,8 +219,8 @@ class AppendEntries(msgspec.Struct, frozen=True, gc=False, tag="append", array_l
     prev_term: Count
     entries: tuple[Entry, ...]
     commit: Count
-    # A sequence number that the follower repeats in its reply. It is 0 if the message only announces a new commit
-    # index. The follower then replies only to reject the message.
+    # A sequence number that the follower repeats in its reply. The leader sends 0 if it is just announcing a new commit
+    # index. A follower does not acknowledge such an announcement, but may still reject it.
     round: Count
     incarnation: Count = 0  # The id of the leader's data directory. Nodes of an old release (9a751d1) send 0.
     origin: Count = 0  # Identifies the leader's cluster (see `configuration.py`), or 0 if it is not recorded yet.
@@ -369,21 +369,25 @@ class Request(msgspec.Struct, frozen=True, gc=False):
 
 @final
 class Answer(msgspec.Struct, frozen=True, gc=False):
-    """The state machine's result for one entry or one read. The session table caches it for retries.
+    """The state machine's result for one log entry or one read. It is cached in case the client retries.
 
-    `code` is "ok", or the reason why the operation changed nothing: "cas-mismatch", "key-not-found", "wrong-type",
-    "answer-too-large", "unknown-session", "sequence-passed" or "sequence-reused".
+    `code` is "ok", or says why the operation changed nothing:
+
+    - "cas-mismatch", "key-not-found", "wrong-type" or "answer-too-large": the operation itself failed.
+    - "unknown-session": the client's session does not exist, or has expired.
+    - "sequence-passed": the client has retried an old request, whose result is no longer cached.
+    - "sequence-reused": the client has used the same sequence number for a different command.
 
     `value` depends on the request:
 
-    - read: the value
-    - append: the new length of the list
-    - register: the session id
-    - compare-and-set with "cas-mismatch": the actual value
-    - batch: `[[code, value], ...]`, with one pair per operation
-    - transaction: `[whether the conditions held, [[code, value], ...]]`, or the position of the operation that failed,
-      counted from 0
-    - scan: `[[[key, value], ...], whether there are more keys]`
+    - A read returns the value.
+    - An append returns the new length of the list.
+    - Opening a session returns the session id.
+    - A compare-and-set that fails with "cas-mismatch" returns the actual value.
+    - A batch returns `[[code, value], ...]`, with one pair per operation.
+    - A transaction returns `[whether the conditions held, [[code, value], ...]]`. If one of its operations fails, it
+      returns that operation's position instead, counted from 0.
+    - A scan returns `[[[key, value], ...], whether there are more keys]`.
     """
 
     code: str
@@ -550,8 +554,8 @@ class Persist(msgspec.Struct, frozen=True, gc=False):
     hard_state: HardState
     first: int = 0
     entries: tuple[Entry, ...] = ()
-    # The index and term of the log entry just before the new entries, and a hash of the log up to there. Unused if only
-    # the term and vote are written.
+    # The index and term of the log entry just before `entries`, and a hash of the log up to that entry. Unused if this
+    # disk write stores only the term and the vote.
     before: Base = NO_LOG
     anew: bool = False
     compacted: int = 0  # A durable snapshot includes the entries up to this index, so they may be deleted.

@@ -59,10 +59,11 @@ def planted(
     bare: bool = False,
     needs_scenario: bool = False,
 ) -> Callable[[Callable[P, R]], Bug]:
-    """Declares a deliberate bug: a variant of the node that calls the decorated function instead of `correct`.
+    """Turns a function into a deliberate bug: a build of the node in which that function replaces `correct`.
 
-    The bug is named after the function. `correct` must be one of the replaceable functions in `CORRECT_RECORDS`.
-    `limits` can set timeouts and sizes that make the bug easier to trigger.
+    For example, decorating `double_apply_after_restart` declares the bug "double-apply-after-restart". Only the
+    functions collected in `CORRECT_RECORDS` can be replaced. `limits` can set timeouts and sizes that make the bug
+    easier to trigger.
     """
     record_name, field_name = _find_record_field_of(correct)
 

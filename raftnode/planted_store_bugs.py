@@ -254,9 +254,9 @@ def txn_in_two_entries(entry: Entry) -> tuple[Entry, ...]:
         return (entry,)
     first, rest = txn.then[:1], txn.then[1:]
     other_compares = tuple(compare for compare in txn.compares if compare.key != first[0].key)
-    # This bug moves the first operation of a transaction into a log entry of its own. The client's response is built
-    # from the second entry, and the node crashes if the response has a result too few. So the second entry gets a dummy
-    # read in place of the moved operation.
+    # The transaction is split into two log entries: one with its first operation, and one with the rest. The response
+    # to the client is built from the second entry alone. It needs one result per original operation, or the node
+    # crashes. So the second entry starts with a dummy read, in place of the first operation.
     second = Txn(other_compares, (Get(first[0].key), *rest), txn.otherwise)
     return (Entry(entry.term, Txn(txn.compares, first)), Entry(entry.term, second, entry.identity))
 

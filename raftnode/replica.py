@@ -90,14 +90,15 @@ class FollowerProgress:
 
     # The snapshot that is being sent, because the entries that the follower needs have been compacted.
     snapshot: Snapshot | None = None
-    # The number of the snapshot part that the follower needs next, counted from 0. A value just past the last part
-    # means that the leader has no part to send, and must ask the follower what it needs.
+    # A snapshot is sent in parts, numbered from 0. This is the part that the follower needs next. At the start of a
+    # transfer the leader does not know that yet, and sets this field to the total number of parts. That value makes the
+    # leader ask the follower instead of sending data.
     offset: int = 0
-    # The number of the next snapshot part to send. The parts from `offset` up to, but excluding, this one are in
-    # flight.
+    # The number of the next snapshot part to send. For example, if `offset` is 3 and this field is 5, parts 3 and 4 are
+    # in flight.
     #
-    # To ask which part the follower needs, the leader sends an extra, empty part after the last real one. That extra
-    # part advances this counter too.
+    # When the leader asks the follower which part it needs, the question is sent as an empty part after the last real
+    # one. So sending the question increments this field too.
     next_part: int = 0
     # Detects lost snapshot parts. This is the sequence number of the first heartbeat sent after the latest parts. If
     # the follower replies to that heartbeat without having acknowledged the parts, the leader sends them again.
@@ -484,10 +485,11 @@ def emit_configuration_event(core: Core) -> None:
 
 
 def append_disk_write_and_log_events(core: Core, now: int) -> None:
-    """Adds a disk write and event reports to the actions that the server must perform after a step.
+    """Tells the server what to save and report, after the Raft logic has handled an input such as a message.
 
-    If the term, the vote or the Raft log has changed, a disk write becomes the first action. If entries were appended
-    or committed, reports of those events become the last actions.
+    `core.effects` lists the actions that the server will perform. If the term, the vote or the Raft log has changed,
+    this function puts a disk write at the front of the list. If entries were appended or committed, it adds records for
+    the event log at the end.
     """
     log = core.log
     effects = core.effects

@@ -82,10 +82,10 @@ def propose_command(core: Core, request: Request, command: Command) -> None:
 
 
 def _find_cached_answer(core: Core, identity: Identity | None) -> Answer | None:
-    """Looks up the stored response to a retried request. Only a deliberately buggy node ever finds one here.
+    """Always returns None in a correct node. Exists so that a deliberate bug can check for retries too early.
 
-    A correct node returns None, and detects the retry later, when it applies the request. Checking now would miss a
-    retry whose first copy is in the log but not yet applied.
+    The buggy leader looks for a stored response as soon as a request arrives. It misses a retry if the original request
+    is in the log but not yet applied. A correct node checks later, when it applies the request.
     """
     if identity is None:
         return None
@@ -263,10 +263,11 @@ def on_append_reply(core: Core, now: int, message: AppendReply) -> None:
 
 
 def _on_new_incarnation(core: Core, progress: FollowerProgress, message: AppendReply) -> FollowerProgress:
-    """Records the data directory id ("incarnation") that a follower has reported. Returns the follower's progress.
+    """Records the id of a follower's data directory (its "incarnation"), and handles a lost disk.
 
-    If the follower reported a different id earlier, it has lost its disk. Its earlier acknowledgements are then
-    worthless, so the leader starts a new progress record for it. The caller must use the returned record.
+    If the follower reported a different id earlier, it has lost its disk, and with it the entries that it acknowledged.
+    The leader then replaces the follower's `FollowerProgress` with a new one. So the caller must continue with the
+    returned object, not with `progress`.
     """
     if progress.incarnation:
         progress = core.progress[message.follower] = FollowerProgress(next=progress.next)

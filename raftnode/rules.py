@@ -48,7 +48,9 @@ def quorum_value(quorum: Quorum, voter_sets: VoterSets, values: Mapping[str, int
     For example, the values 5, 3 and 1 of three voters give 3. A joint configuration has two voter sets, and the lower
     of their results counts (thesis 4.3). Without voters, the result is 0.
 
-    All quorums are counted here: match indexes, votes, heartbeat rounds and times of contact.
+    Every majority decision uses this function. In an election, for example, a granted vote has the value 1, and the
+    candidate wins if the result is 1. Other callers pass log indexes, heartbeat numbers or the times of the last
+    replies.
     """
     majority_values = []
     for voters in voter_sets:
@@ -102,7 +104,7 @@ def may_campaign(node_id: str, configurations: Sequence[IndexedConfiguration], c
     the cluster.
 
     A node that is being removed still qualifies until its removal is committed. This is necessary, because it may be
-    the only node whose log is recent enough to win (thesis 4.2.2).
+    the only node whose log is recent enough to win (Ongaro's Raft thesis, section 4.2.2).
     """
     last_committed = max((position for position, (index, _) in enumerate(configurations) if index <= commit), default=0)
     return any(
@@ -136,12 +138,12 @@ def may_follow_leader(recorded_id: int, reported_id: int, local_cluster_id: int,
     if reported_id in {0, recorded_id}:
         return True
     if recorded_id:
-        # The leader has lost its disk. If it was elected by nodes that lost their disks too, it may lack committed
-        # entries (figure 2).
+        # The leader's data directory id has changed, so the leader has lost its disk at some point. Following it is
+        # unsafe if other nodes that lost their disks elected it, because it may lack committed entries (figure 2).
         #
-        # But the leader may also have been added to the cluster again, in a log entry that this node has not received
-        # yet. The cluster id tells the two cases apart: a wiped node forgets that id, and relearns it only by
-        # rejoining.
+        # Following it is safe if it has properly rejoined the cluster since, and this node has just not received that
+        # log entry yet. A wiped node learns the cluster id only by rejoining. So follow the leader only if it knows the
+        # right cluster id.
         return local_cluster_id == leader_cluster_id != 0
     # An unknown leader may have joined recently. Follow it, unless its cluster id shows that it leads another cluster.
     return local_cluster_id in {0, leader_cluster_id}
@@ -203,10 +205,11 @@ def may_remain_leader(last_contact: int, now: int, limit: int) -> bool:
 
 
 def last_contact(quorum_replied_at: int, disk_replied_at: int) -> int:
-    """Returns the earlier of the last contact with a quorum and the last contact with the leader's own disk.
+    """Returns the last time at which both a quorum and the leader's own disk were known to respond.
 
-    A leader with a hung disk cannot count its own copy of an entry, so it may be unable to commit. It must therefore
-    step down, just like a leader that has lost its quorum (thesis 6.2; hashicorp/raft#503).
+    The leader steps down if this time is too long ago. The disk matters because a leader with a hung disk cannot count
+    its own copy of an entry. It may then be unable to commit, just like a leader that has lost its quorum (thesis 6.2;
+    hashicorp/raft#503).
     """
     return min(quorum_replied_at, disk_replied_at)
 
@@ -234,10 +237,12 @@ def reply_forces_step_down(reply_term: int, local_term: int) -> bool:
 
 
 def required_persist(_message_kind: str, last_write_number: int, has_unwritten_changes: bool) -> int:
-    """Returns the number of the disk write that must be durable before a message is sent (figure 2).
+    """Returns which disk write must be durable before a message may be sent. Disk writes are numbered in order.
 
-    A message waits for all earlier state changes, including those that the current event has just made. This holds for
-    every kind of message, because any message may reveal a new term or acknowledge entries that are not durable yet.
+    A message must wait until all earlier state changes are on disk (Raft paper, figure 2). If some changes have not
+    been handed to the disk yet, the next write will contain them, so the message waits for that write.
+
+    This holds for every kind of message, because any message may reveal a new term or acknowledge new entries.
     """
     if has_unwritten_changes:
         return last_write_number + 1

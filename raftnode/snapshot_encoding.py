@@ -136,9 +136,9 @@ def decode_snapshot_parts(parts: Iterable[bytes | memoryview]) -> tuple[SortedSt
                 sessions.update(_sessions_decoder.decode(part)[1])
             else:
                 pairs = _data_decoder.decode(part)[1]
-                # A piece of a snapshot gets this large only if it holds a huge value. Requests have a size limit, so
-                # that value must be a list that grew by many appends. Store the list in chunks, so that further appends
-                # need not copy all of it.
+                # A piece of a snapshot gets this large only if it holds a huge value. A single request cannot write a
+                # huge value, so the value must be a list that grew by many appends. Store the list in chunks, so that
+                # further appends need not copy all of it.
                 if len(part) > MAX_PART_BYTES:
                     _chunk_lists(pairs)
                 data.add_all(pairs)

@@ -178,10 +178,10 @@ class SnapshotFiles:
     # --- Reading ------------------------------------------------------------------------------------------------------
 
     def filled(self, message: InstallSnapshot) -> InstallSnapshot | None:
-        """Reads a part of the snapshot from disk, and returns a copy of the message with that part as its `data`.
+        """Fills in the `data` of an outgoing InstallSnapshot message, by reading that part of the snapshot from disk.
 
-        Returns None if a newer snapshot has replaced the file. A message that needs no data is returned unchanged.
-        Raises DamagedError if the part is corrupt, and OSError if the read fails.
+        Returns a filled copy of `message`, or `message` itself if it needs no data. Returns None if a newer snapshot
+        has replaced the file. Raises DamagedError if the part is corrupt, and OSError if the read fails.
         """
         if message.offset >= message.snapshot.frames:
             return message  # The message only asks which part the follower needs next.

@@ -156,8 +156,8 @@ def _limits_during_transfer(core: Core) -> tuple[int, int]:
     """
     limits = core.limits
     factor = TRANSFER_GRACE_FACTOR
-    # Raise the factor for a large snapshot, so that the log may grow to at least the snapshot's size during the
-    # transfer.
+    # Let the log grow further by about the size of the snapshot. For example, if the snapshot is ten times as large as
+    # the log's usual byte limit, add 10 to the multiplier for both limits.
     if core.snapshot is not None:
         factor += core.snapshot.size // max(limits.snapshot_bytes, 1)
     return factor * limits.snapshot_entries, factor * limits.snapshot_bytes

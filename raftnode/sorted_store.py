@@ -36,8 +36,9 @@ class SortedStore(dict[str, Value]):
         super().__init__()
         # The total size of all values returned to clients. The Raft logic uses this count to limit the work per step.
         self.response_bytes = 0
-        # The keys are indexed in several sorted lists. Every key is in one of these lists or in `_unsorted_keys`. A
-        # deleted key stays there until it is cleaned up.
+        # The index of the keys consists of several sorted lists (`_runs`) and one unsorted list (`_unsorted_keys`).
+        # Every key is in one of these lists. Deleting a key does not remove it from its list at once; that happens
+        # later.
         self._runs: list[list[str]] = []
         self._unsorted_keys: list[str] = []
         self._tombstones: dict[str, None] = {}  # deleted keys that have not been purged from the sorted index yet

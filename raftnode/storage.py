@@ -98,7 +98,8 @@ class _SegmentHeader(msgspec.Struct, frozen=True):
     format: int
     node: str
     cluster: str
-    record: int = 0  # Records are numbered consecutively across all log files. This is the number of the header itself.
+    # The sequence number of this header record. All records are numbered consecutively, across all log files.
+    record: int = 0
     term: int = 0  # the node's term when this log segment was created
     vote: str = ""
     incarnation: int = 0  # the unique id of the data directory; a node that has lost its directory is a different node
@@ -605,8 +606,8 @@ def open_log(
 
     `incarnation` (the directory's id) and `salt` (for checksums) are stored if the directory is new.
 
-    With leader leases, a node must not vote for `patience` nanoseconds after each heartbeat. This period is saved in
-    the directory, so that the node also waits after a restart.
+    With leader leases, a node refuses to vote for a while after each heartbeat. `patience` is the length of that
+    period, in nanoseconds. It is saved in the directory, so that the node also waits after a restart.
 
     Raises:
         ForeignError: The directory belongs to another node or is in use.

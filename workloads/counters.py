@@ -16,8 +16,8 @@ from splitbrain.workloads.workload import Workload
 READ_PROBABILITY = 0.3
 ACTIVE_KEYS = 3
 USES_PER_KEY = 80
-# The checker must consider every sum that the timed-out additions could have produced. Small amounts keep the number of
-# different sums low.
+# The checker must consider every sum that the additions with unknown outcomes could have produced. Small amounts keep
+# the number of different sums low.
 MAX_AMOUNT = 5
 
 

@@ -21,8 +21,9 @@ ARGUMENT_ENCODER = msgspec.json.Encoder(decimal_format="number")
 class InvariantGenerator:
     """Generates the operations of a user-defined workload. Can retry an update if its outcome is unknown.
 
-    After a fixed number of operations on a key have completed, the generator switches to a new key. Unsent operations
-    do not count. Otherwise, while all clients are blocked, the generator could drop a key that no client has used.
+    Each key is used for a fixed number of operations, and is then replaced by a new key. The generator counts an
+    operation when it completes, not when it is generated. This matters while all clients are blocked: operations are
+    still generated but never sent, and counting them could use up a key that no client has touched.
     """
 
     def __init__(self, seed: int, declaration: InvariantWorkload) -> None:

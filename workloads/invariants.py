@@ -25,7 +25,7 @@ WORKLOAD_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_-]*")
 # expects their arguments in a fixed form.
 RESERVED_OPERATION_NAMES = frozenset({"cas", "drain", "receive", "transact", "txn"})
 # Users may not give an update one of these names, because Splitbrain treats operations with these names as reads. An
-# update that timed out would then be wrongly recorded as "had no effect".
+# update with an unknown outcome would then be wrongly recorded as "had no effect".
 RESERVED_READ_NAMES = frozenset({"read", "get", "contains", "peek"})
 RESERVED_ARGUMENT_NAMES = frozenset({"key", "node"})
 

@@ -25,8 +25,9 @@ from splitbrain.workloads.workload import Workload
 WATCH_GUARANTEES = "ordered and complete watches"
 KEY_PREFIX = "watched."
 WATCHERS = (STEADY_WATCHER, RESUMING_WATCHER, JUMPING_WATCHER) = (0, 1, 2)
-# Use many keys, and change each only a few times. Some stores let a watch skip all but the latest change of a key. If
-# keys changed often, such a watch could skip most events, and a lost event would rarely be noticed.
+# Use many keys, and change each only a few times. Some stores keep only the latest change of each key. For such a
+# store, the checker must accept a missing event if the key has changed again since. If keys changed often, that would
+# apply to most events, and the checker would rarely catch a lost one.
 ACTIVE_KEYS = 12
 USES_PER_KEY = 4
 WATCH_PROBABILITY = 0.35
@@ -60,12 +61,11 @@ class WatchGenerator(KeyedGenerator):
 
 class WatchWorkload(Workload, frozen=True):
     def final_ops(self, asked: Iterable[tuple[str, Any]]) -> list[Op]:
-        """Returns the operation that tests at the end of the run whether a node still responds: a delete.
+        """Returns a single delete, which is sent at the end of the run to test whether each node still responds.
 
-        A watch cannot test that, because even a healthy watch is silent while no key changes.
+        A watch would be useless for this test, because even a healthy watch is silent while no key changes.
 
-        This workload has no final reads. Instead, `harness/driver/await_watchers.py` waits for the watchers to catch
-        up.
+        No final reads are needed. Instead, `harness/driver/await_watchers.py` waits for the watchers to catch up.
         """
         return [Op(self.name, self.final, f"{KEY_PREFIX}end")]
 

@@ -173,10 +173,10 @@ class CheckFixture:
     ) -> str:
         """Starts an operation, and returns its id.
 
-        Every client is assigned to one node. The operation runs on a client that is assigned to the node `home`.
+        Every client is assigned to one node. The operation runs on an idle client of the node `home`.
 
-        Consecutive operations reuse the same client and its connections. Another client is chosen if that client is
-        still busy, or if `use_fresh_client` is set.
+        By default this is the idle client with the lowest number, so that consecutive operations reuse the same
+        connections. With `use_fresh_client`, it is the idle client with the highest number.
         """
         if f == "transact":  # A transaction is a list of steps [kind, key, value]. Put the given key into every step.
             value = [[kind, key, step_value] for kind, _, step_value in value or [("r", key, None)]]

@@ -152,10 +152,12 @@ def warm_up_connections(fixture: CheckFixture, client_count: int, home: str) -> 
 def set_up_keys_for_test_updates(
     fixture: CheckFixture, collector: FindingCollector, names: Collection[str] = ()
 ) -> list[PreparedUpdate]:
-    """Sets up a new key for each test update, so that the update can succeed. For example, a dequeue needs an element.
+    """Prepares a new key for each kind of update to be tested. For example, fills a queue for a dequeue.
 
-    If `names` is given, only the updates with those names are set up. An update is skipped if it needs an adapter
-    method that is missing or has already failed a check. Raises `NoResponseError` if a setup operation fails.
+    If `names` is given, only the updates with those names are prepared. An update is skipped if the adapter lacks a
+    method that its test needs, or if an earlier check found a problem in such a method.
+
+    Raises `NoResponseError` if an operation that prepares a key fails.
     """
     # A new key is not always empty. For example, a store with a single counter may use that counter for every key.
     updates = [

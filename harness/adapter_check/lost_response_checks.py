@@ -30,9 +30,9 @@ from splitbrain.harness.adapter_check.findings import FindingCollector
 from splitbrain.harness.adapter_check.register_and_list_checks import NO_CACHING_ADVICE
 from splitbrain.harness.adapters.validate_operation_results import format_value
 
-# The timeouts for a client whose responses are dropped. Before that client times out, a second client must undo its
-# update, so that a retry would be visible. If the second client is too slow, the test is repeated with the next
-# timeout.
+# The client timeouts to try, in order. To catch a hidden retry, the test lets a client write a value and drops the
+# response. A second client then restores the old value, so a retry would show up as the new value coming back. The
+# second client must finish before the first one times out. If it does not, the test is repeated with the next timeout.
 LOST_RESPONSE_TIMEOUTS_SECONDS = (1.0, 2.0, 4.0)
 # The check waits this long to see whether the adapter or its client library silently retries an update.
 HIDDEN_RETRY_WAIT_SECONDS = 1.0
@@ -115,9 +115,10 @@ def _check_batches(
 ) -> set[str]:
     """Sends batches of updates, drops their responses, and checks the outcomes that the adapter reports.
 
-    A batch is repeated with a longer timeout if its clients timed out too soon for a retry to be detected.
-
     Returns the names of the updates that were never seen to take effect.
+
+    While the clients wait, a second client undoes their updates. If an update then reappears, the adapter has retried
+    it. If the clients time out before the undo is finished, the batch is repeated with a longer timeout.
     """
     unwitnessed_names: set[str] = set()
     for timeout_seconds in LOST_RESPONSE_TIMEOUTS_SECONDS:
@@ -149,8 +150,9 @@ def _evaluate_run(
 ) -> bool:
     """Compares what the adapter reported for each update with what happened in the store, and records mismatches.
 
-    Returns False if the test could have missed a retry, and must be repeated. A retried write looks like a single
-    write, unless a second client undoes the write in between. So the result is False if that undo came too late.
+    Returns False if the test must be repeated, because it could have missed a retry. Writing the same value twice looks
+    like writing it once. So the test has a second client restore the old value before the adapter can retry. False
+    means that the second client was too slow.
     """
     was_witness_in_time = run.was_undone_in_time
     repeated_names = []
@@ -159,13 +161,16 @@ def _evaluate_run(
     ):
         was_witnessed = update in run.witnessed
         can_be_undone = update.probe.undo is not None
-        # An update took effect if it is visible now, or if this test undid it. An update that disappeared by itself
-        # does not count. For example, a queue may put an element back if the client never acknowledges the dequeue.
+        # An update took effect if it is visible now, or if this test saw it and then undid it. Having seen it is not
+        # enough, because the store itself may rightly revert an update. For example, a queue may put an element back if
+        # the client never acknowledges the dequeue.
         took_effect = count > 0 or (was_witnessed and can_be_undone)
-        # Although responses were dropped, the adapter may correctly report a success in three cases:
-        # 1. This test reset the connection before the update took effect, and the client library then retried it.
-        # 2. This test reset the connection, and the client library is itself under test, so it may retry any update.
-        # 3. This test let some responses through, and one of them confirmed the update.
+        # Normally the adapter must not report a success, because the response was dropped. There are three exceptions:
+        # 1. The test reset the connection before the update took effect. The client library may then safely retry, and
+        #    get a response to the retry.
+        # 2. The test reset the connection, and the client library is part of the system under test. Its retries are
+        #    then allowed, even after the update took effect.
+        # 3. The test let the first few responses through, and one of them may have confirmed the update.
         may_have_retried = not was_witnessed or fixture.capabilities.client_is_tested
         may_have_got_response = (reset_connections and may_have_retried) or batch.allowed_responses > 0
         if took_effect and result.is_not_done:
@@ -271,9 +276,9 @@ def _witness_and_undo_updates(
 def _report_repeated_updates(fixture: CheckFixture, collector: FindingCollector, batch: UpdateBatch) -> None:
     """Reports updates that took effect twice, and finds out whether the store could be at fault.
 
-    Usually the adapter has retried the update. To confirm that, the test is repeated, and the client is disconnected as
-    soon as its update has taken effect. No retry can reach the store now. If the update still takes effect twice, the
-    report says that the store may be at fault.
+    Usually the adapter has retried the update. To confirm that, this function repeats the test with retries blocked: as
+    soon as the update has taken effect, a network partition cuts the client off from the store. If the update still
+    takes effect twice, the report says that the store may be at fault.
     """
     timeout_seconds = LOST_RESPONSE_TIMEOUTS_SECONDS[0]
     run = _send_and_drop_responses(
@@ -307,8 +312,8 @@ def check_late_responses(fixture: CheckFixture, collector: FindingCollector) -> 
         with fixture.dropping_responses(fixture.home):
             timed_out = [(read, keys[0], None), (update, keys[1], 5)]
             fixture.run_concurrently(timed_out, home=fixture.home, seconds=ISOLATED_TIMEOUT_SECONDS)
-        # The two clients that timed out now read other keys. Meanwhile, TCP delivers the responses to their old
-        # requests, which they must not mistake for the new responses.
+        # Both requests above have timed out. Now let the same two clients read other keys. Meanwhile, TCP delivers the
+        # late responses to the old requests, and the clients must not mistake them for the results of the new reads.
         next_reads = [(read, key, None) for key in keys[2:]]
         deadline = fixture.now_seconds() + CLIENT_RECOVERY_SECONDS
         results = fixture.run_concurrently(next_reads, home=fixture.home)
