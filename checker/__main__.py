@@ -153,8 +153,9 @@ def _follow_and_check(args: argparse.Namespace, init: Any, model_options: dict[s
     options = FollowOptions(path, model, args.workload, args.idle, args.parent, args.allow_torn_tail)
     verdict = follow_file(options, budget)
     if args.parent is not None:
-        # Skip checking the finished file a second time. That check only corrects wrong guesses, such as a guessed
-        # model. Splitbrain's test harness, which is the caller that passes `--parent`, always names the model.
+        # Only Splitbrain's test harness passes `--parent`, and it always names the model. Other callers may leave the
+        # checker to guess the model from the first events. For them, `recheck_whole_file` checks the complete history
+        # again in case a guess was wrong. The harness does not need that second check.
         return verdict
     return recheck_whole_file(path, verdict, model, args.workload, budget)
 

@@ -1,10 +1,14 @@
-"""Defines the budget of a check (steps, seconds and bytes) and the meter that enforces it.
+"""Defines how much work, time and memory a check may use (its budget), and the meter that enforces these limits.
 
-Steps are deterministic: the same history with the same step budget gives the same verdict on every machine. Steps are
-divided among the keys before any are spent, so the verdict does not depend on the number of workers either.
+Work is counted in steps, which are small units of search, such as visiting one state. Unlike a time limit, a step limit
+gives the same verdict on every machine. The number of worker processes does not matter either, because each key gets
+its share of the steps in advance.
 
-Memory is limited in three ways. Searches declare how much they are about to allocate, the meter measures the resident
-size of the process, and worker processes run under a resource limit (see `scheduling/worker_pool.py`).
+Memory is limited in three ways:
+
+- A search declares how much it is about to allocate.
+- The meter measures the resident size of the process.
+- Worker processes run under a resource limit (see `scheduling/worker_pool.py`).
 """
 
 from __future__ import annotations

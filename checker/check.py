@@ -174,11 +174,12 @@ class _InterpretationSearch:
     def find_best_attempt(self, interpretations: Sequence[Interpretation]) -> _InterpretationVerdict:
         """Checks an ambiguous history under each possible interpretation, and returns the most favorable verdict.
 
-        For example, the result of an add could be the counter's old value or its new value. "Valid" is preferred, then
-        "unknown". If the history is invalid under every interpretation, the most likely one is reported.
+        For example, the result of an add could be the counter's old value or its new value. "Valid" beats "unknown",
+        and "unknown" beats "invalid". If all verdicts are "invalid", the violation comes from the interpretation that
+        the user most likely meant.
 
-        Raises `ModelError` if the history is valid only under a lenient interpretation, such as "a cas may fail for any
-        reason". The user must then choose one.
+        Some interpretations are very lenient, such as "a cas may fail for any reason". If only a lenient one makes the
+        history valid, this raises `ModelError` and asks the user which interpretation is right.
         """
         if len(interpretations) == 1:
             return self._check_interpretation(interpretations[0], self._meter)
@@ -240,9 +241,9 @@ class _InterpretationSearch:
             attempt.explain(self._meter)
         furthest = max(attempts, key=_InterpretationVerdict.violation_position)
         if furthest.interpretation.is_fallback:
-            # The latest violation was found under a lenient assumption, such as "a cas may fail for any reason". If
-            # another attempt failed on one of the same operations, report that attempt instead. It shows the same
-            # problem, and may be earlier and simpler to explain.
+            # The chosen violation was found under a lenient interpretation, such as "a cas may fail for any reason".
+            # Another interpretation may have failed at an operation that is part of this same violation. If so, report
+            # that failure: it shows the same problem, and may be earlier and simpler to explain.
             for attempt in attempts:
                 if furthest.has_in_core(attempt.verdict.first_impossible):
                     return attempt
@@ -276,8 +277,8 @@ class _InterpretationSearch:
         cached, because the same copy is needed again for each meaning that is tried.
         """
         if id(relaxed) not in self._relaxed_attempts:
-            # This preliminary check ignores ambiguous data, such as version numbers. It therefore has more orders to
-            # try, and can be slow. Give it only part of the time limit, so that enough is left for the main check.
+            # This preliminary check can be slow. It ignores data such as version numbers, which would help to rule out
+            # orders of the operations. So give it only part of the budget, and leave the rest for the main check.
             self._relaxed_attempts[id(relaxed)] = self._check_interpretation(
                 relaxed, self._make_budget_share(_RELAXED_SHARES)
             )
@@ -289,8 +290,9 @@ class _InterpretationSearch:
         _mark_keys_interrupted(key_checks)
         verdict = _merge_key_verdicts(history, model, key_checks)
         verdict.seconds = round(self._meter.elapsed_seconds(), 6)
-        # If the history is ambiguous, each interpretation of it is checked with a separate `meter`. Ctrl-C then
-        # interrupted just one of those checks. Another might have found the history valid, so report "unknown".
+        # The user pressed Ctrl-C. If the history can be interpreted in several ways, report "unknown" even if a
+        # violation was found, because another interpretation might be valid. This case is recognized by `meter`: each
+        # interpretation gets its own meter for its share of the budget.
         if meter is not self._meter:
             return Verdict(verdict=UNKNOWN, reason="interrupted", model=model.name, operations=verdict.operations)
         with contextlib.suppress(KeyboardInterrupt):
@@ -363,11 +365,11 @@ def _collect_warnings(keyed: History, normalized: History, attempt: _Interpretat
 
 
 def _report_merged_keys(history: History, model: Model, meter: BudgetMeter, verdict: Verdict) -> None:
-    """Warns the user if all keys were checked as one object, because an operation such as "clear" has no key.
+    """Adds a warning if all keys were checked as one object, because an operation such as "clear" has no key.
 
-    A user's model may have been written for a single key. Giving it all keys at once would then cause a false
-    violation. So this raises `ModelError` if the keys are invalid together, but each key is valid alone. The error asks
-    the user to define `Model.partition`.
+    Raises `ModelError` if the history is invalid as one object, but valid when each key is checked alone. The violation
+    may then be false, because the user's model may have been written for a single key. The error asks the user to
+    define `Model.partition`.
     """
     keyless_function = find_keyless_operation_name(history, model)
     if not keyless_function:

@@ -124,8 +124,7 @@ def add_ignored_input_from_original_file(
 
     The checker saw only a converted copy of the file, so it could not report these parts, such as non-event lines.
 
-    This also tests whether ignoring the results of a counter's adds was safe. Raises `ModelError` if those results may
-    be the counter's new values, and would then make the history invalid.
+    Raises `ModelError` if a counter history may be valid only because the results of its adds were ignored.
     """
     # Drop the line numbers: they refer to the converted copy, and would mislead a user who opens the original file.
     ignored_in_copy = [msgspec.structs.replace(ignored, line=None) for ignored in verdict.ignored]

@@ -3,15 +3,16 @@
 Each algorithm either proves its verdict or gives up, so the order affects only speed. The cheap ones come first:
 
 1. Algorithms for one data type: lists, sets, counters, queues, stacks, locks and unique IDs (`fast/`).
-2. A pass that works out which operations with an unknown outcome took effect (`search/resolve_info_ops.py`).
+2. Deducing which indeterminate operations took effect (`search/resolve_info_ops.py`).
 3. The Gibbons-Korach algorithm for registers in which each value is written once (`fast/unique_value_registers.py`).
 
 General searches follow. A search that reaches its size limit gives up, and may be run again with a larger limit.
 
 4. Depth-first search (`search/depth_first.py`, after Lowe 2017) can prove either verdict.
 5. Breadth-first search, or "sweep" (`search/breadth_first_search.py`), can prove either verdict.
-6. The "relaxed sweep" lets a timed-out operation take effect many times, so it can only prove "invalid".
-7. Beam search keeps only the most promising states, so it can only prove "valid".
+6. The "relaxed sweep" lets an indeterminate operation take effect more than once. It therefore accepts some invalid
+   histories, and only its "invalid" verdicts count.
+7. Beam search keeps only the most promising states. It can miss a linearization, so only its "valid" verdicts count.
 
 Each search exists both in plain Python and in compiled form; `search/choose_python_or_numba_search.py` chooses between
 them.
@@ -19,8 +20,8 @@ them.
 Many small registers may first be checked in one batch, which can only prove "valid"
 (`search/batched_register_search.py`).
 
-Transactions are instead checked for dependency cycles, as in Elle (`transactions/`). That check is exact for lists. For
-registers, "valid" only means that no contradiction was found.
+Transactions are instead checked for dependency cycles, as in Elle (`transactions/`). That check is exact if the
+transactions work on lists. If they work on registers, it can miss a violation.
 """
 
 from __future__ import annotations
@@ -137,9 +138,9 @@ def iter_exhaustive_linearizability_searches(
     if search.has_info_ops:
         yield "relaxed sweep", lambda: search.run_sweep(meter, 1 << 11, relaxed=True)
         if not search.compiled:
-            # In plain Python, depth-first search can spend minutes guessing which timed-out operations took effect.
-            # Beam search prefers orders with few timed-out operations, and often succeeds quickly, so try it first. It
-            # gets a low size limit, because with many clients it can take minutes too.
+            # In plain Python, depth-first search can spend minutes guessing which indeterminate operations took effect.
+            # Beam search prefers orders with few indeterminate operations, and often succeeds quickly, so try it first.
+            # It gets a low size limit, because with many clients it can take minutes too.
             yield "beam of 32", lambda: search.run_sweep(meter, 1 << 11, width=32)
     else:
         # Breadth-first search goes first: it stops at a violation, whereas depth-first search keeps backtracking.

@@ -43,8 +43,8 @@ def _optional_fields(op: Op) -> Iterator[str]:
     yield from op.fields or ()
     yield from op.result_fields or ()
     if op.workload:
-        # An operation with a `workload` comes from a Splitbrain run, which always records the fields below.
-        # Reporting them as ignored would only add noise to every run.
+        # Only Splitbrain's own runs set `workload`. They also record `error`, `node` and `op` as a matter of course.
+        # Leave these fields out, or every run would tell the user that the checker ignored them.
         return
     if op.type == OK and op.error is not None:
         yield "error"

@@ -164,9 +164,9 @@ class _LineFeeder:
         self._open_arguments: dict[str, Any] = {}  # Maps each process to the argument of its open operation.
         self._functions: set[str] = set()
         self._candidate_models: list[str] = []  # The names of the models that support every function seen so far.
-        # If only one workload is checked, this holds its name as JSON bytes. Lines of other workloads can then be
-        # skipped by a fast substring search, without parsing. That needs the exact JSON formatting, so it is done only
-        # for files that Splitbrain writes.
+        # The name of the one workload to check, encoded as JSON. `feed_line` searches each raw line for these bytes, to
+        # skip other workloads without parsing them. Another program might encode the name differently, so this shortcut
+        # is used only for files that Splitbrain writes.
         self._encoded_workload: bytes | None = None
         if options.parent_pid is not None and options.workload is not None:
             self._encoded_workload = json.dumps(options.workload, ensure_ascii=False).encode()

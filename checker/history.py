@@ -337,8 +337,10 @@ class HistoryBuilder:
 def remap_operation_row_numbers(inexact_ops: Mapping[int, Op], rows: Integers) -> dict[int, Op]:
     """Renumbers the keys of a {row number: operation} dictionary after a history was filtered or reordered.
 
-    `rows[i]` is the old number of the new row i. The dictionary holds the operations that the history's integer arrays
-    cannot represent exactly.
+    `rows[i]` is the old number of the new row i.
+
+    A history can be stored as a table of integers, with one row per operation. The dictionary holds the operations that
+    do not fit that table exactly, such as one with a fractional timestamp.
     """
     return {new_row: inexact_ops[row] for new_row, row in enumerate(rows.tolist()) if row in inexact_ops}
 
@@ -604,8 +606,9 @@ def _encode_operation(op: Op, builder: ColumnsBuilder) -> tuple[tuple[int, ...],
     row = (
         process,
         builder.intern_function(op.f),
-        # Convert a tuple key such as (1, 2) back to the list [1, 2]. `intern` treats the two as the same value, and
-        # stores whichever comes first. Without this conversion, a later result [1, 2] would be read back as a tuple.
+        # Store a key such as (1, 2) as the list [1, 2]. The table of interned values has one entry for both forms, and
+        # keeps the form that it sees first. If it kept the tuple, then an operation that returned the list [1, 2] would
+        # later appear to have returned a tuple.
         intern(thaw(op.key)),
         intern(op.value),
         intern(op.result),
@@ -626,7 +629,7 @@ def _encode_operation(op: Op, builder: ColumnsBuilder) -> tuple[tuple[int, ...],
 def has_kafka_style_messages(value: Any) -> bool:
     """Checks whether the value of a completion lists messages that were sent to or polled from a log such as Kafka.
 
-    These messages were observed even if the operation as a whole failed or timed out.
+    These messages were observed even if the operation as a whole failed or is indeterminate.
     """
     if not isinstance(value, list):
         return False
@@ -663,9 +666,11 @@ def rename_columns_clashing_with_event_fields(extra: Mapping[str, Any]) -> dict[
 def parse_completion_value_as_result(kind: str, argument: Any, returned: Any) -> tuple[Any, dict[str, Any] | None]:
     """Converts the `value` of a completion event to the pair (`Op.result`, `Op.result_fields`).
 
-    - If the operation succeeded, the value becomes the result.
-    - A list of Kafka-style messages always becomes the result, because the client saw them whatever the outcome.
-    - Any other value becomes an extra field. It is dropped if it only repeats the operation's argument.
+    If the operation succeeded, the value is its result. Otherwise the value is kept as an extra field, unless it is
+    None or only repeats the argument.
+
+    Messages that were sent to or polled from a log such as Kafka are an exception. They count as the result even if the
+    operation did not succeed, because the client has still seen them.
     """
     if kind == OK or has_kafka_style_messages(returned):
         return returned, None

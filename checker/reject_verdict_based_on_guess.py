@@ -184,10 +184,11 @@ def reject_if_counter_results_are_ambiguous(
 ) -> None:
     """Raises `ModelError` if a counter history is valid only because the results of its adds were ignored.
 
-    If add(1) returned 1, the result could be a copy of the argument, as in Jepsen, or the counter's new value. The
-    checker assumes a copy. If the new value would make the history invalid, the user must say which is meant.
+    If add(1) returned 1, the result may just echo the argument, as in Jepsen, so the checker ignores it. But the result
+    could also be the counter's new value. This function checks the history again with that meaning. If the history is
+    then invalid, the user must say which meaning is right.
 
-    This applies only to files with a separate field for results, which are less likely to hold copies.
+    Only files with a separate field for results are checked again, because an echo is less likely there.
     """
     if verdict.verdict != VALID or verdict.model != "counter" or not history.has_separate_results:
         return
@@ -204,9 +205,11 @@ def _list_competing_models(history: History, verdict: Verdict) -> Sequence[str]:
     if verdict.verdict == INVALID:
         return list_alternative_models(verdict.model, history)
     stricter = _STRICTER_MODELS.get(verdict.model, ())
-    # A valid history could be invalid under a stricter model, such as a lock that only its holder may release. Do not
-    # try stricter models if any operation ended as "info". Its client then gets a new process ID, so a lock's holder
-    # would not be recognized, and a false violation could result.
+    # The model was only guessed, so a "valid" verdict is also tested against stricter models. An example is a lock that
+    # only its holder may release.
+    #
+    # Skip that test if any operation is indeterminate. After such an operation, a client continues under a new process
+    # ID. A client that releases its own lock could then look like a different client, which would be a false violation.
     if verdict.verdict == UNKNOWN or not stricter or any(op.type == INFO for op in history):
         return ()
     return stricter
@@ -249,8 +252,8 @@ def _may_identify_objects(history: History, name: str, verdict: Verdict) -> bool
     """
     words = set(_split_name_into_words(name))
     has_key_like_name = not words.isdisjoint(_OBJECT_WORDS)
-    # If the history is valid, consider only fields with a key-like name, such as "account". Splitting by almost any
-    # other field would separate reads from their writes, and so produce a meaningless violation.
+    # Any valid history can be made to look invalid by splitting it on an arbitrary field, because reads get separated
+    # from their writes. So doubt a "valid" verdict only if the field's name sounds like a key, such as "account".
     if not words.isdisjoint(_DETAIL_WORDS) or (verdict.verdict == VALID and not has_key_like_name):
         return False
     values: set[Hashable] = set()
@@ -259,8 +262,9 @@ def _may_identify_objects(history: History, name: str, verdict: Verdict) -> bool
         if value is None:
             return False
         values.add(freeze(value))
-    # A field without a key-like name is considered only if the history is invalid, since a split rarely fixes a
-    # violation by accident. Even then, reject a field that differs in every operation: it is probably a request ID.
+    # If the history is invalid, the field may be the key even if its name does not sound like one. Checking each value
+    # of the field separately rarely removes a violation by accident. The exception is a field that differs in every
+    # operation, which is probably a request ID.
     return len(values) > 1 and (has_key_like_name or len(values) < len(history))
 
 

@@ -184,10 +184,11 @@ class _StreamedObject:
 class Checker:
     """Checks a history incrementally. Call `feed` with each event as it happens, and `finish` at the end.
 
-    `budget.seconds` and `budget.steps` apply only to `finish`, not to `feed`.
+    The budget's limits on time and on search steps apply only to `finish`, not to `feed`.
 
-    `budget.bytes` limits the memory. If completed operations fill half of it, those of some keys are discarded. These
-    keys get only short explanations, and are "unknown" if they cannot be checked incrementally.
+    The checker stores completed operations in up to half of `budget.bytes`. When that space is full, it discards the
+    stored operations of some keys. A violation on such a key gets only a short explanation. If the key cannot be
+    checked incrementally, its verdict is "unknown".
 
     Draining a queue and other bulk operations are not supported. A drain counts as one dequeue per element, and the
     number of elements is not yet known when the drain is invoked.
@@ -220,8 +221,8 @@ class Checker:
     def lag(self) -> int:
         """The number of events that were fed but are not fully checked, because an earlier operation is still open."""
         position = self._pairer.position
-        # Look only at keys with a running operation. All other keys are fully checked, since only waiting for an
-        # operation can delay a check.
+        # The check of a key falls behind only while it waits for the result of a running operation. So keys without a
+        # running operation are up to date, and can be skipped.
         checked_until = (self._objects[key].checked_until(position) for key in self._open_keys.values())
         return position - min(checked_until, default=position)
 
@@ -317,8 +318,9 @@ class Checker:
     def _evict_stored_ops(self) -> None:
         """Frees memory by discarding the stored operations of some keys, if the total exceeds the limit.
 
-        A key that is checked event by event needs its stored operations only to explain a violation. Any other key
-        needs them to get a verdict at all. So keys of the first kind are discarded first, starting with the largest.
+        Some keys are checked as their events arrive, and their operations are stored only to explain a violation. These
+        operations are discarded first, starting with the key that uses the most memory. The other keys are checked at
+        the end, so discarding their operations would cost them their verdict.
 
         The total is brought well below the limit, so that this work is not repeated for the very next operation.
         """

@@ -1,8 +1,10 @@
 """Detects timestamps that contradict the order of the events, and can sort a history by its timestamps.
 
-If the events have index numbers, that order is trusted, because clocks differ between machines. The user only gets a
-warning. Events without index numbers may have been logged out of order, for example one client after another. Then only
-their timestamps show the real order.
+Clocks differ between machines, so the events' index numbers take priority over their timestamps. A timestamp that goes
+backwards then only causes a warning.
+
+Without index numbers, the events may have been logged out of order, for example one client after another. In that case,
+only the timestamps show the real order.
 """
 
 from __future__ import annotations
@@ -38,7 +40,7 @@ class TimestampMonitor:
 def collect_backwards_timestamp_warnings(columns: Columns) -> list[str]:
     """Returns a list with one warning about the first timestamp that goes backwards, or an empty list if none does.
 
-    The completions of timed-out operations are not examined, because their position in the history is not stored.
+    The completions of indeterminate operations are not examined, because their position in the history is not stored.
     """
     # These arrays have one entry per event: first all invocations, then all completions.
     completed_rows = np.flatnonzero(columns.returned < NEVER)

@@ -150,8 +150,10 @@ def restore_key_types_of_json_object(mapping: Mapping[Any, Any], keys: Collectio
 class ValueTable:
     """Interns values: `intern` returns a value's code, and `table[code]` returns the value as it was first interned.
 
-    Two values have the same code if and only if they are equal when frozen. Code 0 is None. Codes are assigned in order
-    of first appearance, so the same history always gets the same codes.
+    Two values have the same code if and only if `freeze` makes them equal. For example, [1, 2] and (1, 2) share a code,
+    but true and 1 do not.
+
+    Code 0 is None. Codes are assigned in order of first appearance, so the same history always gets the same codes.
     """
 
     def __init__(self) -> None:

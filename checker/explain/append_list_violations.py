@@ -42,10 +42,13 @@ def diagnose_list_read(
 
 
 def remove_unrelated_elements_from_reads(model: Model, core: Sequence[Op], prefix: Sequence[Op]) -> list[Op]:
-    """Shortens the lists that a counterexample (`core`) read, by removing elements whose appends it leaves out.
+    """Shortens the results of the list reads in a counterexample (`core`) to the elements that matter.
 
-    This cannot create a false violation. If an element's appends are removed from a linearization, and the element is
-    removed from every read, then all reads are still correct.
+    For example, suppose that a read returned [1, 2, 3], but the counterexample leaves out append(2). The result then
+    becomes [1, 3].
+
+    This cannot create a false violation. A valid history stays valid if append(2) is deleted and 2 is removed from
+    every read.
     """
     core_elements = {freeze(op.value) for op in core if op.f == "append"}
     other_elements = {freeze(op.value) for op in prefix if op.f == "append"} - core_elements - set(model.init)

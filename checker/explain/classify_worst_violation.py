@@ -142,7 +142,7 @@ class _ReadAnalysis:
     def _check_with_optional_updates(self, reads: Sequence[Op]) -> Outcome:
         """Checks the linearizability of `reads` and all updates, but allows any update to be delayed or lost.
 
-        To allow that, every acknowledged update is treated as if it had timed out.
+        To allow that, every acknowledged update is treated as indeterminate.
         """
         read_positions = {op.invoked for op in reads}
         operations = self._combine_reads_with_updates(reads)

@@ -87,7 +87,8 @@ def _diagnose_queue_or_stack(
     takes = {freeze(op.result): op for op in evidence if op.f == model.takes and not model.is_empty_response(op)}
     has_indeterminate_take = any(op.f == model.takes and op.returned is None for op in prefix)
     if has_indeterminate_take and any(freeze(op.value) not in takes for op in puts):
-        # A timed-out removal may have removed the element, so the message must not claim that it was never removed.
+        # An indeterminate removal may have removed the element, so the message must not claim that it was never
+        # removed.
         return None
 
     contents = text_formatting.join_and_truncate_list(
@@ -173,13 +174,13 @@ def _describe_fifo_violation(puts: Sequence[Op], takes: dict[Hashable, Op]) -> s
 
 
 def _was_dequeued_out_of_order(first: Op, second: Op, takes: dict[Hashable, Op]) -> bool:
-    """Returns True if `first` was certainly enqueued before `second`, and the element of `second` was dequeued.
+    """Checks whether `second` is the enqueue whose element jumped the queue.
 
-    Both arguments are enqueue operations, and the caller already knows that their elements violate FIFO order. A result
-    of True means that `second` is the one that jumped the queue.
+    The caller knows that the elements of these two enqueues violate FIFO order, but not which one overtook the other.
+    The element of `second` did so if it certainly entered the queue later, and some dequeue returned it.
     """
-    # An element must be in the queue before it can be dequeued. So the return of either operation proves that the
-    # enqueue has taken effect.
+    # The first element has certainly been enqueued once its enqueue returns. The same is true once a dequeue returns
+    # that element, which may happen earlier.
     first_ops = (first, takes.get(freeze(first.value)))
     returns = [op.returned for op in first_ops if op is not None and op.returned is not None]
     return any(end < second.invoked for end in returns) and freeze(second.value) in takes

@@ -171,8 +171,8 @@ def _explain_worst_object(
 
     ops_by_key = {other_key: invalid_object.operations for other_key, invalid_object in invalid.items()}
     if violations[key].operations is ops_by_key[key]:
-        # Creating `Op` objects from a large history's arrays is slow. `location.operations` holds the same operations
-        # and may already be converted, so use it instead.
+        # `location.operations` and `ops_by_key[key]` hold the same operations. Prefer `location.operations`, because it
+        # may already be a list of `Op` objects, which are slow to create for a large history.
         ops_by_key[key] = location.operations
     verdict.rule = violations[key].rule or ""
     verdict.key = key

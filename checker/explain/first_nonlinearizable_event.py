@@ -1,7 +1,8 @@
 """Finds the first event that makes a history non-linearizable, by checking prefixes of the history.
 
-An algorithm that rejects a history also reports some conflicting operations, called the evidence. These are not always
-the earliest violation, so they only suggest which prefix to check first. Usually two checks are enough.
+An algorithm that rejects a history also reports some conflicting operations, called the evidence. The last return among
+them is a good guess at the first bad event. Two checks confirm the guess: the history must be invalid up to that event,
+and valid just before it. If the guess is wrong, the search falls back on bisection.
 
 Terms used throughout this package:
 
@@ -57,8 +58,8 @@ class FirstFailure(NamedTuple):
 def truncate_history_at(model: Model, operations: Sequence[Op], end_position: int) -> list[Op]:
     """Returns the operations as they were known just after the event at position `end_position`.
 
-    An update that was still running at that point gets an unknown outcome, as if it had timed out. A read that was
-    still running is dropped. So is a running operation that is known to fail later.
+    An update that was still running at that point gets an unknown outcome. A read that was still running is dropped. So
+    is a running operation that is known to fail later.
     """
     prefix = []
     for op in operations:
@@ -116,13 +117,14 @@ def find_first_failure(
 def bisect_first_non_linearizable_return(
     returns: Sequence[int], evidence_end: int, refute_prefix: Callable[[int], int | None]
 ) -> int:
-    """Finds the first completion that makes the history non-linearizable, by bisecting over prefixes.
+    """Finds the first response that makes the history non-linearizable, by bisecting over prefixes.
 
-    Args:
-        returns: The sorted event numbers of all completions. The result is an index into this list.
-        evidence_end: A guess at the event number of the violation, or -1 if there is no guess.
-        refute_prefix: A function that checks the history up to a given event number. If it finds a violation, it
-            returns a new guess. Otherwise it returns None.
+    The list `returns` holds the event numbers of all responses, in order. The result is an index into this list.
+
+    `evidence_end` is a guess at the event number of the violation, or -1 if there is no guess.
+
+    `refute_prefix(n)` checks the history up to event n. If that prefix is invalid, it must return a new value for
+    `evidence_end`. Otherwise it must return None.
     """
     low, high = 0, len(returns) - 1
     steps_back = 0

@@ -133,8 +133,8 @@ def _guess_initial_values(model: Model, failure: FirstFailure, invalid: _OpsByKe
     elif isinstance(model, OwnerLock) and impossible.f == "release":
         yield get_lock_client_id(impossible)
     elif isinstance(model, ElementSet):
-        # Guess that each element with a violation was in the set from the start, in addition to the given initial
-        # elements. Elements are checked separately, so each entry of `invalid` stands for one element.
+        # Guess that the set started with the initial elements that the user gave, plus every element whose check
+        # failed. Each element is checked as a separate key, so `invalid` has one entry per failed element.
         yield [thaw(element) for element in model.init] + [operations[0].value for operations in invalid.values()]
     elif isinstance(model, ElementContainer):
         all_ops = invalid[failure.key]

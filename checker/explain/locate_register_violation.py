@@ -198,9 +198,11 @@ def _decide_with_zones(prefix: ProblemArrays, *, witness: bool = False) -> Order
 def _locate_with_sweep(register: EncodedObject, evidence: Sequence[Op], meter: BudgetMeter) -> EncodedFailure | None:
     """Finds the first non-linearizable operation, and the values that it could legally have seen.
 
-    The search processes events in order, and must pause at that operation's invocation to collect the values. But it
-    learns which operation fails only later, when the operation returns. So it pauses at a guessed operation, and runs
-    again if the guess was wrong.
+    A breadth-first search goes through the events in order. To list the legal values, it has to pause where the bad
+    operation begins. But it finds out which operation is bad only later, when that operation returns.
+
+    So this function guesses the bad operation and pauses there. If the guess turns out to be wrong, it runs the search
+    again and pauses at the operation that really failed.
     """
     encoded = register.encoded
     suspect = None
@@ -243,8 +245,8 @@ def _find_observable_states(
 ) -> PossibleStates:
     """Returns the values that the register could have held while the operation `op_index` was running.
 
-    `sweep` is a breadth-first linearizability search, paused at that operation's invocation. Testing a value resumes
-    this search, so that the earlier events need not be searched again.
+    Each candidate value is tested with a linearizability search. To avoid searching the earlier events again and again,
+    every test continues from `sweep`, a breadth-first search that is paused at the operation's invocation.
     """
     encoded = register.encoded
     end = encoded.returned[op_index]
@@ -256,9 +258,11 @@ def _find_observable_states(
     np.maximum.at(last_producer_return, states, returned)
     last_producer_return[encoded.initial_state] = max(BEFORE_ALL, last_producer_return[encoded.initial_state])
 
-    # Rule out values that were certainly overwritten before this operation began. Of the updates that had finished by
-    # then, take the one that started last, at the time `horizon`. That update overwrote every value whose writes had
-    # all finished before `horizon`.
+    # Rule out values that were certainly overwritten. For example, 1 is ruled out if write(1) finished, then write(2)
+    # began and finished, and only then this operation began.
+    #
+    # `horizon` is the latest start of any update that finished before this operation began. A value is ruled out if all
+    # its writes finished before `horizon`.
     horizon = int(encoded.invoked[updates][returned < encoded.invoked[op_index]].max(initial=BEFORE_ALL))
     candidates = np.flatnonzero(last_producer_return >= horizon)
     candidates = candidates[np.argsort(-last_producer_return[candidates], kind="stable")]
@@ -294,8 +298,8 @@ def extract_operations_around_failure(failure: EncodedFailure, key: Hashable) ->
     is_old = encoded.returned <= start
     recent = np.flatnonzero(is_in_prefix & ~is_old)
 
-    # An operation near the violation may use a value that was written long before. So for each value that these
-    # operations read or write, also keep its last few earlier writes.
+    # An operation near the violation may use a value that was written long before. So the excerpt also gets the last
+    # few older writes of every value that is read or written near the violation.
     states = np.union1d(encoded.requires[recent], encoded.produces[recent])
     producers = np.flatnonzero(is_in_prefix & is_old & np.isin(encoded.produces, states[states != NONE]))
     producers = producers[np.argsort(-encoded.returned[producers])]
@@ -305,11 +309,11 @@ def extract_operations_around_failure(failure: EncodedFailure, key: Hashable) ->
         old_ops += producers[latest].tolist()
         producers = np.delete(producers, latest)
 
-    # Also keep two kinds of reads, even if they happened long before the violation:
+    # Add two kinds of old reads to the excerpt of the history:
     #
     # - The first read of the value that the non-linearizable operation saw.
-    # - The first read of a value whose write is still unacknowledged. Without this read, the write would seem free to
-    #   take effect near the violation, although it may have taken effect long before.
+    # - The first read of a value whose write was not acknowledged before the violation. This read proves that the write
+    #   took effect long ago. Without it, the write would seem free to take effect much later.
     indeterminate = recent[encoded.returned[recent] > end]
     states = np.append(encoded.produces[indeterminate], encoded.requires[failure.impossible_index])
     observers = np.flatnonzero(is_old & np.isin(encoded.requires, states[states != NONE]))
@@ -344,10 +348,12 @@ def find_possible_states_at_failure(
 
 
 def find_late_or_failed_writes_of_read_value(failure: EncodedFailure, all_ops: Sequence[Op]) -> list[Op]:
-    """Returns the writes of the value that the non-linearizable operation saw, if they all failed or began too late.
+    """Returns the failed or late writes of a value that was read although no write could have supplied it.
 
-    The list is empty if the value has a legitimate source: it is the initial value, or a write of it began in time and
-    did not fail.
+    For example, the non-linearizable read returned 5, but one write(5) failed and another began only after the read had
+    ended. Both writes are returned.
+
+    Returns an empty list if the value is the initial value, or if some write of it began in time and did not fail.
     """
     register = failure.register
     encoded = register.encoded

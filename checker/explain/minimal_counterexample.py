@@ -4,8 +4,8 @@ The history is simplified step by step, for as long as it stays invalid. No step
 invalid one, so the result proves that the original is invalid. The possible steps are:
 
 1. Drop a read.
-2. Treat a completed update as if it had timed out.
-3. Drop a timed-out update whose value no operation saw.
+2. Treat a completed update as indeterminate.
+3. Drop an indeterminate update whose value no operation saw.
 4. Treat a cas as a plain write of its new value.
 5. Drop the start of the history. The rest must then be invalid from every possible starting state.
 
@@ -92,8 +92,9 @@ def shrink_to_minimal_counterexample(
     inside = [op for op in failure.prefix if op.invoked in candidate_positions]
     inside_positions = {op.invoked for op in inside}
     outside = [op for op in candidates if op.invoked not in inside_positions]
-    # Some candidates may have begun after the violation, such as a write whose value was read before the write began.
-    # Their outcome was not known at the time of the violation, so mark it as unknown.
+    # The counterexample may include operations that began after the violation. For example, a read returned 5, and
+    # write(5) began only later. The responses of these operations were not known when the violation happened, so treat
+    # them as indeterminate.
     later = [make_op_indeterminate(op) for op in outside if op.type != FAIL]
     # Failed operations are left out of the check, but are shown in the result. For example, if a read returned the
     # value of a failed write, the user needs to see that write.
@@ -143,8 +144,8 @@ def search_for_minimal_counterexample(
         if core is not None:
             return _verify_core_by_brute_force(model, core)
     if failure.window_start >= 0:
-        # Report that no counterexample was found. The only remaining method needs the history from its very start, but
-        # `failure.prefix` holds only the operations near the violation.
+        # Give up, because the start of the history was cut off and only the operations near the violation are left. The
+        # code below checks from the model's initial state, so it needs the history from the beginning.
         return None
     is_invalid = _make_invalidity_check(model, meter, from_any_state=False)
     if not is_invalid(failure.prefix):
@@ -196,10 +197,12 @@ def _search_core_in_recent_operations(model: Model, failure: FirstFailure, meter
     """Looks for a counterexample near the end of the invalid history, which is faster than searching all of it.
 
     The search starts with the last few operations before the violation, and keeps doubling their number. Returns None
-    if it finds no counterexample. The model must define `effect` for these operations.
+    if it finds no counterexample.
 
-    The state before these operations is unknown, so they must be invalid from every starting state. That proves a
-    violation, because the end of a valid history is always valid from some state.
+    The state before these operations is unknown. So they count as a counterexample only if they are invalid from every
+    possible starting state. If the whole history were valid, at least one starting state would work.
+
+    The starting states to try come from `Model.effect`, which must say what each operation reads and writes.
     """
     is_invalid = _make_invalidity_check(model, meter, from_any_state=True)
     all_returns = (op.returned for op in failure.prefix if op.returned is not None)
@@ -304,7 +307,7 @@ def _drop_unobservable_operations(model: Model, operations: Sequence[Op]) -> lis
 
 
 def _weaken_ops_with_external_writers(model: Model, failure: FirstFailure, operations: Sequence[Op]) -> list[Op]:
-    """Keeps a counterexample from depending on writes that were left out of it.
+    """Drops or simplifies the operations of a counterexample that depend on a write outside the counterexample.
 
     For example, suppose that write(1) is in the history but not in `operations`. Then a read of 1 is dropped, and
     cas(1, 2) becomes write(2). This cannot create a false violation, because write(2) is legal wherever cas(1, 2) is,

@@ -1,8 +1,10 @@
-"""Traces each value of a register: which operations wrote it, which observed it, and when it could be current.
+"""Works out which operations wrote and read each value of a register, and when the register could have held it.
 
-This needs `Model.effect`, which describes each operation by the state that it requires and the state that it produces.
-The model is asked for each effect only once. `register_violations.py` turns the result into reasons, and
-`find_observable_states.py` uses it to find the states that were possible.
+`register_violations.py` uses this information to explain violations. `find_observable_states.py` uses it to list the
+values that a read could have returned.
+
+The information comes from `Model.effect`, which is called once per operation. For example, it says that cas(1, 2)
+requires the value 1 and produces the value 2.
 """
 
 from __future__ import annotations
@@ -156,8 +158,8 @@ def group_writes_with_their_reads(lifetimes: ValueLifetimes) -> list[ValueBlock]
             if old_state is NOTHING:
                 roots.append((state, op))
             elif replaced_by.setdefault(old_state, op) is not op:
-                # Two cas operations replaced the same value, so the values that follow this write do not form a single
-                # sequence.
+                # Two cas operations replaced the same value, such as cas(1, 2) and cas(1, 3). Give up, because a group
+                # must be a single chain of values and cannot branch.
                 return None
     return [_build_block(lifetimes, replaced_by, state, write) for state, write in roots]
 
@@ -205,24 +207,26 @@ def find_legal_read_values(
 ) -> tuple[list[State], list[State]]:
     """Returns the values that one more read could return, if it were added to a linearizable register history.
 
-    The added read starts at the event `invoke_position`, and finishes after all other events. Each item of `blocks` is
-    a write together with the reads and cas operations that depend on it.
+    The new read starts at the event `invoke_position`, and finishes after all other events. `blocks` holds the existing
+    operations, grouped by the write that they depend on.
 
     The values are returned in two lists:
 
     1. Values that the register certainly held at some time.
-    2. Values that nobody has read, and that only updates with an unknown outcome wrote.
+    2. Values that it may never have held, because their updates are indeterminate and no read has seen them.
     """
     unobserved = _group_unobserved_updates(lifetimes)
-    # Suppose that a write has an unknown outcome, and nobody has seen its value. It can then take effect just before
-    # the added read, which is defined to finish last. So that value is always possible. The placeholder time BEFORE_ALL
-    # marks such values.
+    # The new read can return the value of any indeterminate write that no read has seen. Such a write may take effect
+    # arbitrarily late, so both it and the new read can go at the very end of the linearization. These values get the
+    # marker BEFORE_ALL in place of an event number.
     extra_values = {
         get_value_written_by_operation(lifetimes.effects[op.invoked]): BEFORE_ALL for op in unobserved.get(NOTHING, ())
     }
-    # Prepare to rule out values that were overwritten before the read. A block is a write with the operations that
-    # depend on it. If any of them finished before the read began, the block's write precedes the read. `horizon` is the
-    # time of the last invocation in all such blocks.
+    # `horizon` lets `can_extend` quickly rule out values that were overwritten before the new read began.
+    #
+    # A block is a write plus the operations that depend on it. Once one operation of a block has returned, its write
+    # has taken effect. Among the blocks that got this far before the read began, `horizon` is the latest invocation of
+    # any operation.
     horizon = max(
         (block.last_invocation for block in blocks if block.first_return < invoke_position), default=BEFORE_ALL
     )
@@ -230,12 +234,12 @@ def find_legal_read_values(
 
     def can_extend(block: ValueBlock, last_invocation: int) -> bool:
         if block.first_return < horizon and block.last_invocation < horizon:
-            # The read cannot return a value that the operations in `block` wrote. Another write must take effect after
-            # all of them and before the read, so it overwrites the value.
+            # The values of this group of operations are too old for the new read. Some other write is known to take
+            # effect after the whole group and before the read.
             return False
-        # The read joins the group (block) of operations that wrote and read its value. This makes the history invalid
-        # only if another group must now come both before and after this group. See the theorem in
-        # `fast/unique_value_registers.py`.
+        # Each write forms a block with the reads and cas operations that depend on it. Try adding the new read to
+        # `block`. The history stays linearizable unless real time now forces some other block to come both before and
+        # after this one. `fast/unique_value_registers.py` proves this.
         return not any(
             other.first_return < last_invocation and block.first_return < other.last_invocation
             for other in blocks
@@ -280,10 +284,10 @@ def _find_values_reachable_by_cas(
 ) -> dict[State, int]:
     """Returns the values that cas operations with an unknown outcome could have turned `last_value` into.
 
-    For example, with cas(1, 2) and cas(2, 3), the value 1 can become 2 or 3.
+    The result maps each value to the earliest event at which it can appear. For example, suppose that cas(1, 2) is
+    invoked at event 10 and cas(2, 3) at event 20. Starting from the value 1, the result is {2: 10, 3: 20}.
 
-    Each value maps to the earliest event number at which it can appear. That is once all cas operations that lead to
-    the value have been invoked, but not before the event `last_invocation`.
+    Any event number that is less than the argument `last_invocation` is raised to `last_invocation`.
     """
     earliest: dict[State, int] = {}
     stack = [(last_value, last_invocation)]

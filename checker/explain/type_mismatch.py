@@ -31,8 +31,8 @@ def describe_type_mismatch(model: Model, impossible_op: Op, all_ops: Sequence[Op
     strings such as "7" converted to integers.
     """
     if isinstance(model, EtcdModel | Versioned):
-        # The responses of these models also contain version numbers. Version 6 next to a stored string "6" would look
-        # like a value that changed its type, so skip this check.
+        # Do not look for type mismatches if responses also contain version numbers, as in etcd. If a client writes the
+        # string "6" and a response has version 6, the string would seem to have been read back as a number.
         return None
     mismatch = _find_mismatch(impossible_op, all_ops)
     if mismatch is None:

@@ -16,10 +16,10 @@ from .violation_diagnosis import Diagnosis
 def diagnose_update_result(
     model: Versioned | ResultCheckingModel, impossible_op: Op, prefix: Sequence[Op]
 ) -> Diagnosis | None:
-    """Names the kind of violation if an update's result is impossible, such as a cas that was wrongly refused.
+    """Works out which rule an impossible result breaks. For example, a cas may have been wrongly refused.
 
-    `prefix` is the history up to the return of the operation `impossible_op`. The operations that prove the violation
-    are found later.
+    `prefix` is the history up to the return of `impossible_op`. The diagnosis contains no counterexample, because a
+    separate search finds one afterwards.
     """
     if isinstance(model, Versioned):
         return _diagnose_versioned_key(model, impossible_op, prefix)

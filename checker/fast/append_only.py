@@ -80,8 +80,8 @@ def _build_levels(
             for element in elements:
                 if occurrences[element] > len(inserts.get(element, ())):
                     return Invalid(problem.operations_at([*inserts.get(element, ()), read]))
-            # These inserts must have taken effect, because their elements were read. This holds even for an insert that
-            # timed out, although its timing then has no upper bound.
+            # A read returned these elements, so the operations that added them took effect, even the indeterminate
+            # ones. An indeterminate operation may have done so at any time after its invocation.
             levels.append([insert for element in elements for insert in inserts[element]])
             levels.append([])  # Start a new group for the reads that follow these updates.
         levels[-1].append(read)

@@ -62,8 +62,8 @@ def check_counter_history(problem: Problem, meter: BudgetMeter) -> Outcome:
     if len(amounts) == 1:
         return _check_counter_with_equal_adds(problem, amounts.pop(), {})
     if NEVER in problem.returned:
-        # Timed-out adds multiply the number of search states. So first try a cheap beam search, which keeps only the
-        # few states that rely on the fewest timed-out adds.
+        # Indeterminate adds multiply the number of search states. So first try a cheap beam search, which keeps only
+        # the few states that rely on the fewest indeterminate adds.
         outcome = _CounterSweep(problem, problem.model.init, meter, _NARROW_WIDTH).run()
         if not isinstance(outcome, GaveUp):
             return outcome
@@ -158,8 +158,8 @@ def _check_counter_with_equal_adds(problem: Problem, amount: int, add_by_old_sum
             if not reads_by_result.get(total):
                 next_add = add_by_old_sum.get(total)
                 if next_add is None and open_adds:
-                    # The returning operation cannot take effect until another add is applied. Of the adds in progress,
-                    # pick the one that will return first, because the others can wait longer.
+                    # Operation `index` has just returned, but cannot be linearized until the counter advances. So apply
+                    # one of the running adds. Pick the one that will return first, because the others can wait longer.
                     _, next_add = heappop(open_adds)
                 elif next_add is None and info_adds:
                     next_add = info_adds.popleft()
@@ -204,8 +204,8 @@ class _CounterSweep:
         for _, _, index in problem.events:
             if problem.returned[index] == NEVER:
                 self._info_adds.setdefault(problem.operations[index].value, []).append(index)
-        # The distinct amounts of the timed-out adds, such as [1, 5]. Each search state has a matching tuple `used`. For
-        # example, (2, 0) means that the state has applied two timed-out adds of 1, and none of 5.
+        # The distinct amounts of the indeterminate adds, such as [1, 5]. Each search state has a matching tuple `used`.
+        # For example, (2, 0) means that the state has applied two indeterminate adds of 1, and none of 5.
         self._info_amounts = list(self._info_adds)
         # Counts the indeterminate adds that have begun so far, by amount. For example, {5: 2} means two adds of 5.
         self._available = dict.fromkeys(self._info_amounts, 0)
@@ -224,14 +224,14 @@ class _CounterSweep:
             bit = self._bits[index]
             reached: _Frontier = {}
             for configuration, trail in self._frontier.items():
-                # Operations are linearized only when a return forces it (just-in-time linearization, Lowe 2017). So a
-                # search state stays unchanged if it has already linearized the operation that returns now.
+                # Operation `index` is returning, so every search state must have linearized it by now. A state that
+                # already has is kept as it is. Other operations can wait until a return forces them (just-in-time
+                # linearization, Lowe 2017).
                 if (configuration[1] | configuration[2]) & bit:
                     reached.setdefault(configuration, trail)
                 else:
-                    # The operation that returns now must take effect, possibly after some other running operations.
-                    # There is no need to decide yet what follows it, because the remaining operations can still be
-                    # linearized later.
+                    # This search state has not linearized operation `index` yet. Do so now, possibly after some other
+                    # running operations. Stop there, because the rest can still be linearized later.
                     self._extend_until_linearized(index, configuration, trail, reached)
             if not reached and self._was_truncated:
                 progress = f"event {position:,} of {last_position:,}"
@@ -314,8 +314,9 @@ class _CounterSweep:
                 )
                 if successor is not None:
                     reached.setdefault(*successor)
-            # Choose which other adds take effect before the returning operation. Adds commute, so the choice matters
-            # only if a read sees them. So try only sets of adds that bring the counter to the result of a running read.
+            # Decide which other adds take effect before `target`. Adds commute, so this matters only if a read sees
+            # them. For example, if the counter is 3 and the only read in progress will return 5, try only sets of adds
+            # that sum to 2.
             wanted_sums = {result for read, result in self._open_reads.items() if not reads & self._bits[read]}
             if not wanted_sums:
                 continue
@@ -323,8 +324,8 @@ class _CounterSweep:
                 # The counter only grows, so the pending read with the smallest result must come next. For example, if
                 # reads of 3 and 5 are pending and the counter goes to 5 first, it can never be 3 again.
                 wanted_sums = {min(wanted_sums)}
-            # Apply a set of adds, and then the read that sees them. An add that no read needs yet is left for later,
-            # because it can just as well follow the returning operation.
+            # For each result that a read is waiting for, apply just the adds that produce it, and then the read. All
+            # other adds are postponed, because they can just as well take effect after `target`.
             pools = self._group_available_adds_by_amount(adds | target_bit, used)
             for wanted_sum in wanted_sums:
                 subsets = _iter_add_subsets_with_sum(
@@ -372,7 +373,7 @@ class _CounterSweep:
 
         Args:
             excluded_bits: A bit mask of the running adds to leave out.
-            used: For each amount, how many timed-out adds are already linearized.
+            used: For each amount, how many indeterminate adds are already linearized.
         """
         pools = []
         for amount in {**self._open_adds, **self._info_adds}:
@@ -395,8 +396,8 @@ class _AddPool(NamedTuple):
     # first. Adds with an unknown outcome come last, because they have no deadline for taking effect.
     indices: list[int]
     completed_count: int
-    # Each search state counts its timed-out adds in a tuple, with one entry per amount. This is the index of the entry
-    # for `amount`, or -1 if no add of that amount timed out.
+    # Each search state counts its indeterminate adds in a tuple, with one entry per amount. This is the index of the
+    # entry for `amount`, or -1 if no add of that amount is indeterminate.
     info_group: int
 
 
@@ -425,14 +426,14 @@ class _ReachableSums(NamedTuple):
         if maximum - minimum > _MAX_BITSET_SPAN:
             bitset = 0
         remaining = len(pool.indices)
-        # `bitset` has one bit for each total that the adds can reach, so applying an add is a left shift. To save
-        # shifts, equal adds are applied in batches of 1, 2, 4 and so on. Any number of adds is a combination of these
-        # batches.
+        # Each bit of `bitset` stands for one possible sum, so shifting it left by 5 adds 5 to every sum. To save
+        # shifts, equal adds are handled in bundles of 1, 2, 4 and so on. For example, seven adds need only three
+        # shifts, because bundles of 1, 2 and 4 can form every count from 0 to 7.
         bundle_size = 1
         while bitset and remaining:
             bundle_size = min(bundle_size, remaining)
-            # `bitset` holds the reachable totals, counted upward from the lowest one. That lowest total includes every
-            # negative add. Leaving out an add of -5 raises it by 5, so negative amounts shift left too.
+            # Shift left even if the amount is negative, because bit 0 always stands for the lowest sum. For example, an
+            # add of -5 turns the sums {0} into {-5, 0}. Bit 0 now means -5, and the old sum 0 moves up to bit 5.
             bitset |= bitset << bundle_size * abs(pool.amount)
             remaining -= bundle_size
             bundle_size *= 2
@@ -494,9 +495,9 @@ def _iter_add_subsets_with_sum(
             if count > completed_count:
                 info_count = used_so_far[group] + count - completed_count
                 next_used = (*used_so_far[:group], info_count, *used_so_far[group + 1 :])
-            # Adds of equal amount are interchangeable, so there is no need to try every subset. Always choose those
-            # that return soonest, because the others can wait. See reductions 2 and 4 in
-            # `search/encode_operations_as_integers.py`.
+            # Take the `count` adds of this amount that return soonest. Any other `count` of them would give the same
+            # sum, and the adds that return later can wait longer. So no other choice needs to be tried (see reductions
+            # 2 and 4 in `search/encode_operations_as_integers.py`).
             yield from choose_from(pool_index + 1, missing - count * amount, next_used, chosen + indices[:count])
 
     if target_sum > 0 or not grows:

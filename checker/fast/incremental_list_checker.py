@@ -1,13 +1,13 @@
 """Checks an append-only list while its history is still growing. This is the online version of `append_only.py`.
 
-The checker remembers the longest list that has been read so far, called the chain. Every read must be a prefix of the
-chain or extend it. The chain therefore fixes the order of the operations. For example, the chain [1, 2] gives:
-append(1), the reads of [1], append(2), the reads of [1, 2]. Appends that were never read come last.
+The checker remembers the longest list that has been read so far, called the chain. If the chain is [1, 2], the only
+possible order is: append(1), the reads of [1], append(2), the reads of [1, 2], and then all unread appends. This works
+only if no element is appended twice.
 
-Among successful operations, only the return of a read can reveal a violation. So each time a read returns, the checker
-verifies that this order still respects real time. It is also a violation if an append fails after its element was read.
+A violation can show up at two kinds of events:
 
-Each element must be appended only once, because otherwise its position in the chain is ambiguous.
+- A read returns. Its result must be a prefix of the chain or extend it, and the order above must respect real time.
+- An append fails, although a read has already returned its element.
 
 Memory is needed only for the chain, the running operations, and a small record for each append.
 """
@@ -36,8 +36,8 @@ class _InvokedAppend(msgspec.Struct):
     returned: int | None = None
     # The element's position in the list, counted from 1. It is 0 until a read has returned the element.
     chain_length: int = 0
-    # The first read that saw the appended element while the append was unacknowledged. If the append then fails, that
-    # read is a violation.
+    # The first read that returned this element before the append was acknowledged. It is kept so that it can be
+    # reported as a violation if the append later fails.
     first_reader: Op | None = None
 
 
@@ -48,8 +48,8 @@ class OnlineListChecker:
         self._model = model
         self.chain: list[Hashable] = list(model.init)
         self._appends: dict[Hashable, _InvokedAppend] = {}
-        # Of the appends whose elements have been read, take the one that began last. This is the event at which it
-        # began.
+        # The latest invocation (as an event number) of any append whose element has been read. An unread append has to
+        # come later in the list, so it is a violation if one returned before this event.
         self._latest_chain_invocation = -1
         self._longest_read = len(model.init)
         # Appends that were acknowledged before any read saw their element, in the order of acknowledgment.
@@ -79,8 +79,10 @@ class OnlineListChecker:
     def complete(self, op: Op) -> Op | None:
         """Records the completion of an operation. Returns a read that is now proved wrong, or None if there is none.
 
-        That read is either `op` itself, or an earlier read that returned the element of an append that has now failed.
-        Raises `CannotCheckOnlineError`.
+        If `op` is a read, the wrong read is `op` itself. If `op` is a failed append, the wrong read is an earlier one
+        that saw the appended element.
+
+        Raises `CannotCheckOnlineError` if the operation cannot be checked incrementally.
         """
         raise_if_not_checkable_online(self._model, op)
         del self._open_ops[op.invoked]
@@ -122,8 +124,9 @@ class OnlineListChecker:
             if not self._extend_chain(element, op):
                 return False
 
-        # An append that no read has seen must take effect after this read, and after all appends that were seen.
-        # That is impossible if the unseen append returned before one of those operations began.
+        # Look for an acknowledged append whose element no read has seen. It has to take effect after this read, and
+        # after the appends of all elements that have been read. So it is a violation if it returned before this read
+        # began, or before one of those appends began.
         unread = self._unread_appends
         while unread and unread[0].chain_length:
             unread.popleft()
@@ -162,9 +165,9 @@ class OnlineListChecker:
     def _discard_old_returns(self) -> None:
         """Frees memory by discarding acknowledgment times that are no longer needed to detect stale reads.
 
-        Consider the appends that were acknowledged before all running operations began. Every read from now on must
-        contain their elements, but it is enough to check the last one. For example, in the list [1, 2, 3], a read that
-        contains 3 also contains 1 and 2.
+        Suppose that the list is [1, 2, 3], and all three appends were acknowledged before any running operation began.
+        Every read from now on must contain all three elements. But a read that contains 3 also contains 1 and 2, so
+        only the acknowledgment time of 3 is kept.
         """
         oldest_invocation = next(iter(self._open_ops), None)
         if oldest_invocation is None:

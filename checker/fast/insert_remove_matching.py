@@ -109,14 +109,14 @@ def match_removals_with_insertions(problem: Problem, model: ElementContainer) ->
         take = takes.get(value)
         if take is not None:
             # The element was removed, so its insertion took effect before the removal returned, even if the insertion
-            # timed out.
+            # is indeterminate.
             put_end = min(returned[put], returned[take])
             take_start = max(invoked[take], invoked[put])
             matching.elements.append(Element(put, invoked[put], put_end, take, take_start, returned[take]))
         elif returned[put] != NEVER:
-            # No removal returned this element, so keep it only if its insertion was acknowledged. An insertion with an
-            # unknown outcome can be assumed not to have happened. If a timed-out removal took its element, deleting
-            # both operations from a linearization leaves it legal.
+            # No removal is known to have returned this element. Keep it only if its insertion was acknowledged, because
+            # an indeterminate insertion can be assumed not to have happened. That is safe even if an indeterminate
+            # removal took the element: a linearization stays legal without both operations.
             matching.elements.append(Element(put, invoked[put], returned[put]))
     matching.info_takes.sort(key=invoked.__getitem__)
     return matching
@@ -129,8 +129,8 @@ def _check_duplicate_take(problem: Problem, model: ElementContainer, takes: list
     be correct, and this algorithm gives up.
     """
     value = freeze(problem.operations[takes[0]].result)
-    # Search the whole history for insertions of the value. The caller stopped scanning when it saw the value removed
-    # twice, so it may have missed some.
+    # Count how often the value was inserted in the whole history. The caller's own list of insertions may be
+    # incomplete, because the caller stopped at the second removal.
     indexed_ops = problem.iter_with_budget(enumerate(problem.operations))
     puts = [index for index, op in indexed_ops if op.f == model.puts and freeze(op.value) == value]
     if len(puts) > 1:
@@ -141,12 +141,13 @@ def _check_duplicate_take(problem: Problem, model: ElementContainer, takes: list
 def assign_elements_to_indeterminate_removals(
     problem: Problem, matching: Matching, deadlines: dict[int, int]
 ) -> Matching:
-    """Guesses which element each timed-out (indeterminate) dequeue or pop removed, and returns a new `Matching`.
+    """Guesses which element each indeterminate dequeue or pop removed, and returns a new `Matching`.
 
-    Some elements must be gone by a deadline, although no completed operation returned them. The earliest timed-out
-    removal is assumed to have taken the element with the earliest deadline, and so on.
+    An element can vanish although no operation returned it. For example, X is enqueued before Y, but only Y is
+    dequeued. An indeterminate dequeue must then have removed X before the dequeue of Y returned. That return is X's
+    deadline. `deadlines` holds these times, keyed by the index of the element's insertion.
 
-    `deadlines` maps the index of an insertion to the deadline of its element.
+    The earliest indeterminate removal gets the element with the earliest deadline, and so on.
     """
     needing_take = [element for element in matching.elements if element.put in deadlines]
     needing_take.sort(key=lambda element: deadlines[element.put])
@@ -214,9 +215,8 @@ def find_elements_keeping_queue_nonempty(elements: Sequence[Element], start: int
     cover: list[Element] = []
     next_candidate = 0
     while start < end:
-        # Cover the period from `start` to `end` greedily, which needs the fewest elements. Of the elements that are
-        # certainly present at `start`, pick the one that stays longest. Then move `start` to the invocation of that
-        # element's removal.
+        # Of the elements that are certainly present at `start`, pick the one that stays longest. Then continue from the
+        # moment at which its removal begins. This greedy choice reaches `end` with the fewest elements.
         longest: Element | None = None
         while next_candidate < len(candidates) and candidates[next_candidate].put_end <= start:
             if longest is None or candidates[next_candidate].take_start > longest.take_start:

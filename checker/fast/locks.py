@@ -7,8 +7,9 @@ Section A must precede section B if A's acquire returned before B's release was 
 and only if no two sections must each precede the other. This is the theorem of Gibbons & Korach 1997, which is proved
 in `unique_value_registers.py`.
 
-The algorithm gives up if a client's operations overlap. So a section's acquire always returns first, and its release is
-always invoked last.
+The rule above assumes that each client runs one operation at a time. Only then is the acquire sure to be the first
+operation of its section to return, and the release the last to be invoked. The algorithm gives up if a client's
+operations overlap.
 """
 
 from __future__ import annotations
@@ -34,10 +35,10 @@ class _CriticalSection(msgspec.Struct):
 
     @property
     def zone_key(self) -> tuple[int, bool]:
-        """Returns the key by which the lock's critical sections are sorted into a candidate linearization.
+        """Returns a sort key: the time at which the acquire returned or the release began, whichever is earlier.
 
-        If any order of the sections respects real time, then this order does. So no other order needs checking. The
-        proof is in `unique_value_registers.py`.
+        Sorting the critical sections by this key gives an order that respects real time, if any order does. So no other
+        order needs checking. The proof is in `unique_value_registers.py`.
         """
         return min(self.earliest_return, self.latest_invocation), self.earliest_return < self.latest_invocation
 
@@ -91,8 +92,9 @@ def _split_into_critical_sections(
     for index in holder_ops:
         is_info = problem.returned[index] == NEVER
         if problem.operations[index].f == "acquire":
-            # Assume that an acquire with an unknown outcome never took effect. Its client has no later operation that
-            # needs the lock, so holding the lock could only block other clients.
+            # Assume that an indeterminate acquire never took effect. It never returns, so the overlap check above
+            # ensures that it is this client's last operation. No later operation of the client can need the lock, and
+            # holding it could only block other clients.
             if is_info:
                 continue
             if hold_count and not reentrant:
@@ -119,8 +121,8 @@ def _split_into_critical_sections(
 def _linearize_critical_sections(problem: Problem, sections: list[_CriticalSection]) -> Valid | Invalid:
     """Builds a linearization by concatenating the lock's critical sections in the given order.
 
-    Returns Invalid if one section acquired the lock before an earlier section began to release it. The result then
-    lists the first and the last operation of both sections.
+    Returns Invalid if this order contradicts real time. That is the case if A is listed before B, but B's acquire
+    returned before A's release began. The result then lists the first and the last operation of both sections.
     """
     released_last: _CriticalSection | None = None
     for section in sections:

@@ -8,7 +8,8 @@ The history of such a FIFO queue is invalid if and only if one of these things h
 
 For a valid history, this module constructs a linearization. The comments beside each step show why that step is right.
 
-The module may give up if some dequeues timed out and others found the queue empty. A slower search then decides.
+The module may give up if some dequeues are indeterminate and others found the queue empty. A slower search then
+decides.
 
 For the theorem, see Henzinger, Sezgin & Vafeiadis 2013 ("Aspect-oriented linearizability proofs", theorem 5) and
 Bouajjani, Emmi, Enea & Hamza 2015 ("On reducing linearizability to state reachability", section 4).
@@ -44,8 +45,8 @@ def check_fifo_queue_history(problem: Problem) -> Outcome:
         return matching
     if not matching.info_takes:
         return _linearize_queue_operations(problem, matching)
-    # A timed-out dequeue may have removed any element. So first check only the elements that completed dequeues
-    # returned. A violation among those is real, whatever the timed-out dequeues did.
+    # An indeterminate dequeue may have removed any element. So first check only the elements that completed dequeues
+    # returned. A violation among those is real, whatever the indeterminate dequeues did.
     outcome = _linearize_queue_operations(problem, matching.without_untaken_elements())
     if isinstance(outcome, Invalid):
         return outcome
@@ -55,14 +56,15 @@ def check_fifo_queue_history(problem: Problem) -> Outcome:
     )
     if isinstance(outcome, Valid):
         return outcome
-    # The check above guessed which elements the timed-out dequeues removed. It paired the earliest dequeue with the
-    # element that had to leave first, and so on.
+    # The check above failed with one guess about which elements the indeterminate dequeues removed. It gave the
+    # earliest dequeue to the element that had to leave first, and so on.
     #
-    # If no dequeue found the queue empty, no other pairing can do better. A dequeue that starts in time for one element
-    # is also in time for all that may leave later, so Hall's marriage theorem applies.
+    # If no dequeue found the queue empty, every other guess would fail too. Suppose that the third dequeue began too
+    # late for the third element. Then three elements had to be gone at a time when at most two of these dequeues had
+    # begun. (This is Hall's marriage theorem.)
     if not matching.empty_takes:
-        # Some elements vanished, and the timed-out dequeues cannot have removed them all in time. Report no conflicting
-        # operations, because those in `outcome` depend on a guess about which dequeue removed which element.
+        # More elements vanished from the queue than the indeterminate dequeues can account for. Return no evidence: the
+        # operations listed in `outcome` conflict only under one guess about which dequeue removed which element.
         return Invalid()
     return GaveUp("indeterminate dequeues may have removed the missing elements")
 
@@ -96,14 +98,15 @@ def _linearize_queue_operations(problem: Problem, matching: Matching) -> Valid |
     empty_take_gaps = linearize_removals_that_found_empty(problem, matching)
     if isinstance(empty_take_gaps, Invalid):
         return empty_take_gaps
-    # Cut the history into segments, at each moment at which a dequeue found the queue empty. These moments were chosen
-    # so that every element can either be dequeued before the cut, or be enqueued after it.
+    # Each dequeue that found the queue empty now has a moment at which it takes effect. Cut the history into segments
+    # at these moments. No element has to stay in the queue across a cut: it can either leave before the cut or enter
+    # after it.
     gaps = sorted(set(empty_take_gaps.values()))
     segments: list[list[Element]] = [[] for _ in range(len(gaps) + 1)]
     for element in matching.elements:
-        # The history is cut wherever the queue was found empty. Put an element before a cut if it was certainly
-        # enqueued by then. Any element that must be ahead of it in the queue was then certainly enqueued too. So the
-        # cuts keep FIFO order, and can be chosen independently of each other.
+        # Put the element into the segment in which its enqueue ends, which is the latest one possible. This keeps FIFO
+        # order between segments. If X must be ahead of Y, then X's enqueue ends first, so X never lands in a later
+        # segment than Y. That holds wherever the segments are cut, so the cuts can be chosen independently.
         segments[bisect_left(gaps, element.put_end)].append(element)
     # Event i gets the time 2 * i, so that 2 * i + 1 can stand for the moment between events i and i + 1.
     points = [(2 * gap + 1, _EMPTY_TAKE, 0, take) for take, gap in empty_take_gaps.items()]
@@ -116,15 +119,15 @@ def _linearize_queue_operations(problem: Problem, matching: Matching) -> Valid |
             return Invalid(problem.operations_at(list_operation_indices_of_elements(order)))
         for element in order:
             rank += 1
-            # Each enqueue takes effect as soon as it has been invoked and the previous enqueue has taken effect. That
-            # time is never after its return, because `order` puts no element behind one whose enqueue began after that
-            # return.
+            # Let this enqueue take effect as early as possible: after its own invocation, and after the enqueues ahead
+            # of it. This is never too late. If another enqueue began only after this one had returned, `order` has that
+            # element further back, so this enqueue does not wait for it.
             put_point = max(put_point, 2 * element.put_start)
             points.append((put_point, _PUT, rank, element.put))
             if element.take is not None:
-                # Each dequeue takes effect as soon as it has been invoked, its element is enqueued, and the previous
-                # dequeue has taken effect. That time is never after its return, because `order` puts no element behind
-                # one whose dequeue began after that return.
+                # Let this dequeue take effect as early as possible: after its own invocation, its element's enqueue,
+                # and the dequeues ahead of it. This is never too late. If another dequeue began only after this one had
+                # returned, `order` has that element further back, so this dequeue does not wait for it.
                 take_point = max(take_point, put_point, 2 * element.take_start)
                 points.append((take_point, _TAKE, rank, element.take))
     points.sort()
@@ -184,20 +187,21 @@ def check_unordered_queue_history(problem: Problem) -> Outcome:
         return matching
     empty_take_gaps = linearize_removals_that_found_empty(problem, matching)
     if isinstance(empty_take_gaps, Invalid):
-        # A dequeue found the queue empty, although some element seems to have been in it. A timed-out dequeue may have
-        # removed that element. This function cannot tell, so it gives up and a slower search decides.
+        # A dequeue found the queue empty, although some element seems to have been in it. An indeterminate dequeue may
+        # have removed that element. This function cannot tell, so it gives up and a slower search decides.
         if matching.info_takes:
             return GaveUp("indeterminate dequeues may have removed the missing elements")
         return empty_take_gaps
-    # Build the linearization without the timed-out dequeues. They would be needed only to empty the queue, and every
-    # dequeue that found it empty is already explained.
+    # Build the linearization without the indeterminate dequeues. Their only use would be to empty the queue for a
+    # dequeue that found it empty. The check above showed that no such help is needed.
     #
     # Event i gets the time 2 * i, so that 2 * i + 1 can stand for the moment between two events. If an element is
     # enqueued and dequeued at the same time, the enqueue sorts first.
     points = [(2 * gap + 1, take, _EMPTY_TAKE, take) for take, gap in empty_take_gaps.items()]
     for element in matching.elements:
-        # Enqueue as late and dequeue as early as possible, so that the queue really is empty at each moment that was
-        # chosen for an empty dequeue. If an element's enqueue and dequeue overlap, both take effect at the same moment.
+        # Keep each element in the queue as briefly as possible, so that it is not in the way of a dequeue that found
+        # the queue empty. So enqueue it late and dequeue it early. If the two operations overlap, both take effect at
+        # the same moment.
         if element.put_end < element.take_start:
             put_position = element.put_end
         else:

@@ -60,7 +60,7 @@ def check_stack_history(problem: Problem) -> Outcome:
     outcome = _linearize_stack_operations(problem, matching)
     if not matching.info_takes or isinstance(outcome, Valid):
         return outcome
-    # The check above ignored the timed-out pops, which may have removed any element. So check again, using only the
+    # The check above ignored the indeterminate pops, which may have removed any element. So check again, using only the
     # elements that a successful pop returned. Leaving out elements never makes a valid history invalid, so a violation
     # that remains is real.
     outcome = _linearize_stack_operations(problem, matching.without_untaken_elements())
@@ -71,16 +71,17 @@ def check_stack_history(problem: Problem) -> Outcome:
     )
     if isinstance(outcome, Valid):
         return outcome
-    # The last check guessed which elements the timed-out pops removed. Its failure proves nothing, because another
+    # The last check guessed which elements the indeterminate pops removed. Its failure proves nothing, because another
     # guess might work. So a slower search has to decide.
     return GaveUp("indeterminate pops may have removed the missing elements")
 
 
 def _guess_pop_deadlines(matching: Matching) -> dict[int, int]:
-    """Guesses which elements the timed-out pops removed, and by when each element must have been gone.
+    """Guesses which elements the indeterminate pops removed, and by when each element must have been gone.
 
-    For example, suppose that Y was pushed on top of X, and that a pop returned X but none returned Y. Then a timed-out
-    pop must have removed Y before the pop of X returned. This rule is only a heuristic, and can miss elements.
+    For example, suppose that Y was pushed on top of X, and that a pop returned X but none returned Y. Then an
+    indeterminate pop must have removed Y before the pop of X returned. This rule is only a heuristic, and can miss
+    elements.
 
     Returns a dictionary from the index of an element's push to the element's deadline.
     """
@@ -99,9 +100,9 @@ def _guess_pop_deadlines(matching: Matching) -> dict[int, int]:
 
 def _linearize_stack_operations(problem: Problem, matching: Matching) -> Valid | Invalid:
     """Builds a linearization of a stack's history, or returns Invalid with the operations that conflict."""
-    # First, give each pop that found the stack empty a moment at which the stack could have been empty. Any such moment
-    # during the pop will do. The elements before and after that moment can be ordered independently, as
-    # `_split_into_components` shows.
+    # Start with the pops that found the stack empty. For each, pick a moment during the pop at which the stack could
+    # have been empty. Any such moment will do, because the elements before it and after it can be ordered independently
+    # (see `_split_into_components`).
     empty_take_gaps = linearize_removals_that_found_empty(problem, matching)
     if isinstance(empty_take_gaps, Invalid):
         return empty_take_gaps
@@ -119,8 +120,10 @@ def _build_witness(matching: Matching, stack_ops: list[_StackOp], empty_take_gap
     - Pops that found the stack empty.
     - A push and a pop of the same element that overlap in time.
     """
-    # Each entry is (time of effect, order of insertion into this list, operation index). Every operation gets the
-    # earliest possible time. Event i has the time 2 * i, so that 2 * i + 1 can stand for the moment between two events.
+    # Give each operation the earliest possible linearization point, and sort by these points at the end. An entry is
+    # (point, sequence number to break ties, operation index).
+    #
+    # Points are event numbers times two, which leaves the odd numbers for the moments between two events.
     points: list[tuple[int, int, int]] = []
     empty_pops = sorted(((gap, take) for take, gap in empty_take_gaps.items()), reverse=True)
     point = 0
@@ -146,8 +149,8 @@ def _build_witness(matching: Matching, stack_ops: list[_StackOp], empty_take_gap
         if element.put_end >= element.take_start:
             # This element's push overlaps its pop, so the pop must exist.
             assert element.take is not None
-            # At this moment, both the push and the pop are running. Place the pop directly after the push. That leaves
-            # the stack unchanged, so it fits into any linearization of the other elements.
+            # Pick a moment at which the element's push and pop are both running, and linearize them there back to back.
+            # Together they leave the stack unchanged, so they cannot disturb any other operation.
             point = 2 * max(element.put_start, element.take_start)
             points.append((point, len(points), element.put))
             points.append((point, len(points), element.take))
@@ -206,9 +209,11 @@ def _order_few_elements_lifo(elements: list[Element], order: list[_StackOp]) -> 
 def _find_lifo_counterexample(elements: list[Element]) -> tuple[Element, ...]:
     """Returns a small subset of the elements that is enough to violate last-in, first-out order.
 
-    The elements of the subset keep the stack non-empty for some period. A bottom element can leave only by emptying the
-    stack, so one element must be present for the whole period. But each of them was pushed too late or popped too
-    early.
+    For example, take push X, push Y, pop X, pop Y, one after another. The stack is never empty in between, so one
+    element must stay at the bottom from start to finish. X cannot, because it is popped too early. Y cannot, because it
+    is pushed too late.
+
+    Every result has this form: its elements keep the stack non-empty, but none of them can be the bottom one.
     """
     for component in _split_into_components(elements):
         if len(component) == len(elements):
@@ -229,9 +234,11 @@ def _find_bottom_element(component: list[Element]) -> Element | None:
     # qualifies, there is no linearization.
     start = component[0].put_end
     end = max(element.take_start for element in component)
-    # If several elements could be the bottom one, the choice does not matter. Take any linearization, and move the
-    # chosen element's push to the front and its pop to the end. The stack operations stay legal. Real time is respected
-    # too, because that push begins before any other push returns, and that pop returns after every other pop begins.
+    # Look for an element whose push begins before any other push returns, and whose pop returns after every other pop
+    # begins. Real time allows this element to be pushed first and popped last.
+    #
+    # If several elements qualify, any of them will do. In any linearization, its push can be moved to the front and its
+    # pop to the end, and all other stack operations stay legal.
     return next((element for element in component if element.put_start < start and element.take_end > end), None)
 
 
@@ -305,10 +312,10 @@ class _RemainingElements:
         return open_pushes
 
     def find_components(self, first_rank: int, end_gap: int) -> list[_Component]:
-        """Splits the remaining stack elements into groups that can be ordered independently of each other.
+        """Splits the elements that are not yet linearized into groups that can be ordered independently.
 
-        A new group starts wherever the stack could be empty. Only a part of the history is split: from the element with
-        index `first_rank` up to the time `end_gap`.
+        A new group starts wherever the stack could be empty. The scan begins with element number `first_rank`. It stops
+        at the first element whose push returns in the time interval `end_gap` or later.
         """
         components = []
         while self._start_gaps[first_rank] < end_gap:
@@ -418,8 +425,8 @@ class _SpanCountTree:
         while ancestor > 1:
             ancestor >>= 1
             ancestor_offset += offsets[ancestor]
-        # Each leaf of this segment tree holds the stack's minimum depth at some moment. Move right until reaching a
-        # subtree that contains a leaf with depth 0.
+        # Each leaf of the tree is a time interval, and counts the elements that are certainly on the stack then. The
+        # goal is the first leaf with a count of 0. Move right, skipping every subtree whose smallest count is above 0.
         while minima[node] + ancestor_offset:
             while node & 1:  # An odd node is a right child and has no right sibling, so climb to its parent.
                 node >>= 1

@@ -1,7 +1,7 @@
 """Checks the linearizability of a register in which each observed value was written only once.
 
 This is the zone algorithm of Gibbons & Korach 1997 ("Testing shared memories"), extended to compare-and-set (cas).
-Timed-out operations must first be eliminated by `search/resolve_info_ops.py`.
+Indeterminate operations must first be eliminated by `search/resolve_info_ops.py`.
 
 The operations are grouped into *blocks*. A block is a write, the reads of its value, the cas that replaces that value,
 the reads of the new value, and so on. For example, write(1), read 1, cas(1, 2), read 2 is one block. The initial value
@@ -61,8 +61,8 @@ class Blocks(NamedTuple):
     latest_invocation: Column
     earliest_return_op: Column
     latest_invocation_op: Column
-    # The indices of all writes other than cas operations. `roots[i]` starts block i + 1, since block 0 belongs to the
-    # initial value.
+    # The operation indices of the plain writes (not cas). Each starts a block of operations that depend on it. Block 0
+    # is reserved for the initial value, so `roots[i]` starts block i + 1.
     roots: Column
 
 
@@ -178,26 +178,30 @@ def check_register_with_unique_values(arrays: ProblemArrays, *, witness: bool = 
     blocks = group_operations_by_cas_chain(arrays)
     if not isinstance(blocks, Blocks):
         return blocks
-    # Build a candidate linearization by sorting the blocks. A block is a write with the reads and cas operations that
-    # depend on it. It is sorted by its earliest return or its latest invocation, whichever comes first. On a tie, a
-    # block whose operations all overlap goes first (a "backward zone" in Gibbons & Korach).
+    # Sort the blocks to get a candidate linearization. (A block is a write with the reads and cas operations that
+    # depend on it.) Take two times from each block: its first return and its last invocation. The earlier of the two is
+    # the sort key.
+    #
+    # On a tie, a block goes first if all its operations overlap. Gibbons & Korach call this a "backward zone".
     zone_starts = np.minimum(blocks.earliest_return, blocks.latest_invocation)
     is_forward_zone = blocks.earliest_return < blocks.latest_invocation
     order = np.argsort(2 * zone_starts + is_forward_zone, kind="stable")
-    # If the sorted order violates real time, then so does every other order. Suppose that the group of operations A is
-    # sorted before the group B, but B's first return precedes A's last invocation.
+    # Check whether the sorted order of the blocks (each a write with its dependent operations) respects real time. If
+    # not, no other order does either. Suppose that block A is sorted before block B, although real time puts B first:
+    # B's first return is before A's last invocation.
     #
-    # 1. Groups are sorted by their first return or last invocation, whichever is earlier.
-    # 2. A's last invocation is too late to have put A first, so A's first return did.
-    # 3. A's first return therefore precedes B's last invocation. So each group must precede the other.
+    # 1. A block's sort key is its first return or its last invocation, whichever is earlier.
+    # 2. So key(A) <= key(B) <= B's first return < A's last invocation.
+    # 3. A's key is therefore not its last invocation, and must be its first return.
+    # 4. So A's first return <= key(B) <= B's last invocation, and real time also puts A before B.
     invocations = blocks.latest_invocation[order]
     conflicts = np.flatnonzero(blocks.earliest_return[order[1:]] < np.maximum.accumulate(invocations)[:-1])
-    # To show a violation, it is enough to report two groups of operations that must each precede the other. Any longer
-    # cycle contains such a pair:
+    # Report two blocks (each a write with its dependent operations) that must each precede the other. Two are always
+    # enough, even if real time forces a longer cycle such as A before B before C before A:
     #
-    # 1. Let A be the group whose last invocation is the latest in the cycle. A must precede some B, and B some C.
-    # 2. B must precede C, so an operation of B returned before C's last invocation.
-    # 3. That return also comes before A's last invocation, so B must precede A. The pair is A and B.
+    # 1. Name the blocks so that A contains the latest invocation in the cycle.
+    # 2. B must precede C, so some operation of B returned before some operation of C was invoked.
+    # 3. A's last invocation is later still, so B must also precede A. A and B are the two blocks.
     if len(conflicts):
         later = conflicts[0] + 1
         earlier = int(np.argmax(invocations[:later]))
@@ -265,15 +269,16 @@ def _build_witness(arrays: ProblemArrays, blocks: Blocks, block_order: Int64Arra
 def _insert_noops(arrays: ProblemArrays, order: Int64Array, noops: Int64Array) -> Int64Array:
     """Inserts no-ops, such as reads with an unknown result, into `order`, a linearization of the other operations.
 
-    A no-op is legal in every state, so its place only has to respect real time. It gets the earliest possible place:
-    directly after all operations that returned before it was invoked.
+    A no-op is legal in every state, so its place only has to respect real time. It goes directly after the last
+    operation in `order` that returned before the no-op began. Call that operation X.
 
-    This place is never too late. Suppose that X returned before the no-op began, and Y began after the no-op returned.
-    Then X returned before Y began, so `order` already has Y after X.
+    The no-op must also precede every operation Y that began after the no-op returned. It does: X returned before Y
+    began, so `order` has Y somewhere after X, and therefore after the no-op.
     """
     by_return = np.argsort(arrays.returned[order], kind="stable")
-    # Consider the k operations that return earliest. All of them lie within the first `prefix_lengths[k]` entries of
-    # `order`. So an operation that was invoked after exactly k returns can be inserted right after those entries.
+    # `prefix_lengths[k]` is the length of the shortest prefix of `order` that contains the first k operations to
+    # finish. If k operations had finished when a no-op began, the no-op must follow all of them. So it is inserted
+    # right after that prefix.
     prefix_lengths = np.concatenate([[0], np.maximum.accumulate(by_return + 1)])
     earlier_return_counts = np.searchsorted(arrays.returned[order][by_return], arrays.invoked[noops])
     indices = np.concatenate([order, noops])

@@ -96,8 +96,9 @@ def _get_extra_field(op: Op, name: str) -> Any:
 
 
 def _apply_status_field(history: History, name: str) -> History:
-    # Find the kinds of operation, such as "put", that record an HTTP status when they succeed. If such an operation has
-    # neither a status nor a result, it is assumed to have received no response.
+    # A missing HTTP status can mean that no response arrived. For example, if some puts have status 200, then a put
+    # with neither a status nor a result is treated as indeterminate. This applies only to the kinds of operation that
+    # have a success status somewhere in the history.
     functions_with_status = {
         op.f for op in history if http_status_to_outcome(status_code(_get_extra_field(op, name))) == OK
     }
