@@ -53,8 +53,9 @@ def check_single_leader(fixture: CheckFixture, collector: FindingCollector) -> N
 
 
 def _list_roles_with_leader(fixture: CheckFixture) -> tuple[RoleLayout, ...]:
-    # While an adapter is being checked, the harness pretends that the store has no leader. So `roles_with_leader` is
-    # empty unless the adapter declares its own groups of nodes (roles). Fall back to the one group of all nodes.
+    # `roles_with_leader` is empty if the adapter does not divide its nodes into groups (roles). The reason is that
+    # adapter checks turn off `has_leader`, to keep the harness from polling `is_leader` in the background. In that
+    # case, use `roles`, which holds a single group with all the nodes.
     return fixture.topology.roles_with_leader or fixture.topology.roles
 
 

@@ -35,8 +35,9 @@ NO_SHARED_STATE_ADVICE = (
 NO_CACHING_ADVICE = "Send each read to the node, and do not cache responses"
 STORE_IS_STALE = "the store has lost the write or returns a stale state"
 STORE_HAS_CONCURRENCY_BUG = "the store mishandles concurrent clients"
-# This pattern matches the errors for a refused or closed connection. The adapter is not blamed for these errors,
-# because an overloaded store can cause them, even while the test blocks the store's responses.
+# This pattern matches the errors for a refused or closed connection. The concurrency check holds back the store's
+# responses, so it normally blames the adapter for any error during that time. Connection errors are the exception,
+# because an overloaded store can refuse or close a connection without sending a response.
 CONNECTION_ERROR = re.compile(r"connect-failed|broken: (Connection|BrokenPipe|RemoteDisconnected)|\w*ConnectionError")
 
 

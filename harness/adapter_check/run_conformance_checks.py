@@ -391,8 +391,9 @@ def _run_steps(
             collector.notes.append(f"{step.description} could not be tried: {error}")
         if len(collector.findings) > earlier_finding_count:
             result.steps_to_repeat.append(step)
-        # Checks retry their operations for `election_seconds`, because a new cluster may have no leader yet. Once a
-        # check has finished without disrupting the cluster, assume that there is a leader, and stop allowing that time.
+        # A new cluster may have no leader yet, so the first steps are retried for up to `election_seconds`. Once a step
+        # has finished without disrupting the cluster, assume that a leader exists. Later steps then need no extra time
+        # for an election.
         if not step.is_disruptive:
             election_seconds = 0.0
     result.is_complete = True

@@ -31,12 +31,12 @@ class Compose:
         skip: Sequence[str] = (),
         profiles: Sequence[str] = (),
     ) -> None:
-        """Creates the declaration.
+        """Describes which Compose files and services make up the store under test.
 
         Args:
             files: the Compose files, relative to the adapter's file. Later ones override earlier ones.
-            one_shot: services that run to completion before the load starts. Services that another service awaits with
-                `service_completed_successfully` need not be listed.
+            one_shot: services that run to completion before the load starts. There is no need to list a service if
+                another one depends on it with the condition `service_completed_successfully`.
             skip: services that are not started, such as dashboards.
             profiles: the profiles to enable.
         """

@@ -77,11 +77,12 @@ class OperatorCalls:
         return result
 
     def call_or_raise(self, node: str, method: str, arguments: Sequence[Any], seconds: float) -> Any:
-        """Calls an adapter method for a node, and returns the result. Raises `AdapterError` if the method fails.
+        """Calls an adapter method for a node, and returns the result. Any failure is raised as `AdapterError`.
 
-        An exception that indicates a bug in the adapter, such as `TypeError`, stops the run at once. In contrast,
-        `call` stops the run only if the error repeats. Use this method for rare calls, whose errors would not repeat
-        often enough.
+        If the failure looks like a bug in the adapter, such as a `TypeError`, this also stops the whole run.
+
+        Use this instead of `call` for adapter methods that rarely run. `call` stops the run only after a bug has shown
+        up repeatedly, so it would miss a bug in a rarely used method.
         """
         try:
             return self._call_adapter(node, method, *arguments, seconds=seconds)

@@ -50,9 +50,9 @@ class NotDone(Exception):
 class OutcomeUnknown(Exception):
     """The operation may or may not have taken effect, and the client must not retry it.
 
-    Any unexpected exception also means "outcome unknown". The difference matters if the store deduplicates retries
-    (`System.deduplicates_retries`): the client then retries an update after an unexpected exception, but never after
-    this one. Raise it when a retry would not reveal what happened.
+    Usually an adapter need not raise this, because any unexpected exception is also recorded as "outcome unknown". But
+    if the store deduplicates retries (`System.deduplicates_retries`), the client retries an update after an unexpected
+    exception. Raise this to prevent a retry that could not tell whether the first attempt took effect.
     """
 
 

@@ -81,9 +81,9 @@ MAX_BACKOFF_SECONDS = 0.2
 # If a client cannot connect to a node, all clients in this process skip that node in their retries for this long.
 # Otherwise, they would retry it hundreds of times a second during an outage. First attempts never skip a node.
 UNREACHABLE_SECONDS = 0.1
-# Once an operation has tried every node, its retries skip any node that refused a request within this time. The time is
-# short, because that node may become the leader at any moment. Some bugs show only in a new leader's first
-# milliseconds.
+# Retries skip a node for this long after it has refused a request. (An operation's first round through the nodes
+# ignores this rule.) Keep the time short: the node may become the leader at any moment, and clients must then reach it
+# quickly. Some bugs show only in a new leader's first milliseconds.
 REFUSAL_SECONDS = 0.03
 GRACE_SECONDS = 0.25  # An adapter method counts as hung if it has not returned this long after its deadline.
 MIN_ATTEMPT_TIMEOUT_SECONDS = 0.05
@@ -339,9 +339,9 @@ class AdapterClient:
         prefix = self._group.prefix
         if not prefix:
             return self._run_attempts(request)
-        # Add the run's unique prefix to both the key and the operation id. The id includes the client's name, and a
-        # store may use that name to detect retries or to identify a lock's holder. Without the prefix, the store could
-        # confuse this client with a client of the same name from an earlier run.
+        # The operation id needs the run's prefix too, because the id contains the client's name. A store may use that
+        # name to detect retries or to identify a lock's holder. Without the prefix, the store could mistake this client
+        # for one of the same name from an earlier run.
         prefixed = msgspec.structs.replace(request, op=prefix + request.op, key=f"{prefix}{request.key}")
         if request.f != "transact":
             return self._run_attempts(prefixed)
@@ -583,8 +583,8 @@ class AdapterClient:
             return _rejected_attempt(node_name, "cas-refused", {})
         if request.f == RECEIVE and result is not None:
             element, acknowledge = result
-            # If `request.value` is set, act as if this client had died before acknowledging the message. The harness
-            # uses this to test that the queue redelivers unacknowledged messages.
+            # The client has received a message from a queue, and would normally acknowledge it now. If `request.value`
+            # is set, pretend that the client dies first. This tests that the queue redelivers unacknowledged messages.
             if request.value:
                 acknowledge = _simulate_lost_client
             result = self._acknowledge_element(node_name, element, acknowledge, timeout_seconds)
@@ -645,8 +645,9 @@ class AdapterClient:
             self._connections[node.name] = connection
             self._connection_addresses[node.name] = last_contacted_address()
             self._contacted_addresses[node.name] = set(contacted_addresses())
-        # For a store that needs no connection, `connect` returns a `Node`, which is cached like a connection. The
-        # cached `Node` still holds the timeout and id of an earlier operation, so return a copy with current values.
+        # By default, an adapter's `connect` just returns the `Node` that it was given. A `Node` holds more than an
+        # address: it also carries the timeout and id of one operation. In a cached `Node`, those two values are out of
+        # date, so replace them.
         if isinstance(connection, Node):
             return copy_node(connection, seconds=node.seconds, operation=node.operation)
         return connection
@@ -818,8 +819,9 @@ def enforce_deadlines(clients: dict[int, AdapterClient], group: ClientGroup, cal
         first_overdue_at = min(map(attrgetter("overdue_at"), clients.values()), default=math.inf)
         if first_overdue_at <= now:
             replace_timed_out_clients(clients, group, now)
-        # Sleep until the next deadline, but for at most GRACE_SECONDS. An operation that starts during the sleep is
-        # allowed to run for at least GRACE_SECONDS, so this loop cannot oversleep its deadline.
+        # Sleep until the next running operation becomes overdue, but for at most GRACE_SECONDS. The limit is for
+        # operations that start during the sleep. Each gets at least GRACE_SECONDS to run, so the loop wakes up before
+        # any of them is overdue.
         deadlines = [now + GRACE_SECONDS, first_overdue_at]
         if calls is not None:
             deadlines += calls.report_overdue(now)

@@ -3,12 +3,12 @@
 A store declares one of CONSISTENCY_MODELS, or a transaction isolation level such as "snapshot isolation". Any level
 that `check --consistency` accepts is allowed.
 
-If a workload has no transactions, each operation counts as a small transaction of its own. So at every isolation level,
-operations must be atomic, and acknowledged updates must not be lost. Stale reads are forbidden only at levels that
-respect real time, such as "strong snapshot isolation".
+An isolation level also applies to workloads without transactions: each operation counts as a small transaction.
+Operations must then be atomic, and acknowledged updates must not be lost. Stale reads are allowed, unless the level
+respects real time, as "strong snapshot isolation" does.
 
-The level "totally available read committed" lets both sides of a partition accept writes. If both sides write the same
-key, the store may keep either value, even the older one.
+The level "totally available read committed" is a special case, because it lets both sides of a partition accept writes.
+If both sides write the same key, the store may keep either value. The other write does not count as lost.
 """
 
 from __future__ import annotations

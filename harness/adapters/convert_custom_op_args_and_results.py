@@ -17,8 +17,8 @@ import msgspec
 from splitbrain.harness.adapters.validate_operation_results import format_value, stringify_bytes_and_big_ints
 from splitbrain.harness.cluster import OperationRequest
 
-# `bind_arguments_to_adapter_method` does not handle these built-in operations. `client_threads.py` converts their
-# arguments to strings itself, such as the old and the new value of `cas`.
+# These built-in operations have several arguments. For example, `cas` has an old and a new value. `client_threads.py`
+# has special code to pass those arguments as strings, so this module normally leaves them alone.
 BUILTIN_OPERATIONS_WITH_SEVERAL_ARGUMENTS = frozenset({"cas", "cas-pair", "transfer", "transact"})
 SIGNATURE_CACHE_SIZE = 256
 
@@ -32,8 +32,9 @@ def bind_arguments_to_adapter_method(
     call. Returns None if the method expects its arguments as strings instead.
     """
     value = request.value
-    # Do not unpack the value if the method can take it as one argument, because older adapters expect a single string.
-    # Workloads with user-defined invariants set `passes_values`, and their values are always unpacked.
+    # An older adapter's method expects the whole list or dict as one string. So if the method can be called with a
+    # single value, return None instead of unpacking. The exception is a workload with user-defined invariants
+    # (`passes_values`), whose values are always unpacked.
     if not request.passes_values:
         if request.f in BUILTIN_OPERATIONS_WITH_SEVERAL_ARGUMENTS or not isinstance(value, list | dict):
             return None

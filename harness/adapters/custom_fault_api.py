@@ -85,10 +85,15 @@ class CustomFaultRunner:
         self._instances_by_fault_id: dict[str, CustomFault] = {}
 
     def call(self, method: str, node: Node, nodes: Sequence[Node], fault_id: str, seed: int) -> str | None:
-        """Calls a method of a user-defined fault, named as in "reshard.do".
+        """Calls one method of a user-defined fault. For example, "reshard.do" calls `do` of the fault "reshard".
 
-        For `do`, returns None on success, or the error message if the method raised `NotDone`. For `evidence`, returns
-        the text that shows that the fault has worked, or None if there is none. All other exceptions propagate.
+        A fault has three methods, and the return value depends on which one is called:
+
+        - `do` injects the fault. The result is None, or the error message if `do` raised `NotDone`.
+        - `evidence` checks that the fault has worked. The result is its evidence as text, or None if there is none.
+        - `undo` heals the fault. The result is None.
+
+        Any other exception is passed on to the caller.
         """
         name, _, step = method.partition(".")
         if step == CustomFaultStep.DO:
@@ -103,8 +108,9 @@ class CustomFaultRunner:
         classes: Mapping[str, type[CustomFault]] = self._system.custom_faults
         instance = self._instances_by_fault_id[fault_id] = classes[name]()
         instance.system = self._system
-        # Start tracking HTTP requests, as for a client operation. If the fault's first request cannot connect,
-        # `http_request` then raises `Unreachable`. That tells the harness that the fault has changed nothing.
+        # Track the fault's HTTP requests, so that `http_request` knows whether it has already sent one. If the very
+        # first request cannot connect, the fault has changed nothing. `http_request` reports this by raising
+        # `Unreachable`.
         begin_operation()
         try:
             self._await_result(instance.do(node, nodes, Random(seed)), node.seconds)  # noqa: S311 - not for security

@@ -3,8 +3,8 @@
 For example, `is_leader` used to be called `leads`. An adapter class may define either name, and the other name becomes
 an alias for it. So old and new adapters can subclass each other, and `super()` works with both names.
 
-The harness itself always calls the old name (see `get_member_by_any_alias`), because an old adapter may use the new
-name for an unrelated helper. Such a helper is left alone, and does not become an alias.
+An old adapter may happen to have both `leads` and an unrelated helper named `is_leader`. No alias is created then, and
+only `leads` is the right method. This is why the harness always calls the old name (see `get_member_by_any_alias`).
 
 The old names of classes and functions, such as `ask`, are at the end of `api.py`.
 """
@@ -138,8 +138,9 @@ def _has_name_conflict(adapter_class: type, current: str) -> bool:
         other_name = EARLIER_NAMES[current] if name == current else current
         inherits_other_name = other_name in defined_names or (owner, name) != definitions[-1]
         if inherits_other_name and _calls_own_method(value, other_name):
-            # The adapter implements one name by calling the other, as in `def leads(self, node): return
-            # self.is_leader(node)`. If `is_leader` became an alias for `leads`, this method would call itself forever.
+            # One name's method calls the other name, for example `leads` calls `self.is_leader(node)`. Report a
+            # conflict, so that `is_leader` does not become an alias for `leads`. With that alias, `leads` would call
+            # itself forever.
             return True
     return False
 

@@ -61,8 +61,8 @@ class PersistentErrorDetector:
         """Creates a detector that reports a method after `PERSISTENT_COUNT` errors spread over `duration_ns`."""
         self._duration_ns = duration_ns
         self._first_ns_and_error_count: dict[Hashable, tuple[int, int]] = {}
-        # Counts how often each adapter call has succeeded since its last error. A call that has never succeeded has no
-        # entry.
+        # For each adapter method, the number of times that it has succeeded since its last error. A method gets its
+        # entry when it first succeeds.
         self._successes_since_error: dict[Hashable, int] = {}
 
     def record_success(self, call: Hashable) -> None:
@@ -71,12 +71,12 @@ class PersistentErrorDetector:
             self._first_ns_and_error_count.pop(call, None)
 
     def record_error(self, call: Hashable, now_ns: int, *, healthy: bool = False) -> bool:
-        """Records an error such as `TypeError` in an adapter call. Returns True if the adapter evidently has a bug.
+        """Records that an adapter method raised an error such as `TypeError`. Returns True if the adapter has a bug.
 
-        That is the case after PERSISTENT_COUNT errors that span at least `duration_ns`.
+        A bug is assumed after PERSISTENT_COUNT errors that span at least `duration_ns`.
 
-        `healthy=True` means that no injected fault can have caused the error. Once a call has succeeded, only such
-        errors are counted for it.
+        Pass `healthy=True` if no injected fault can have caused the error. Without that flag, the error is ignored if
+        the method has ever succeeded.
         """
         # Do not blame the adapter if this call has worked before and a fault may have caused the error. Most likely,
         # the fault made the store send a malformed response.

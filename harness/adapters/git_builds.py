@@ -1,7 +1,7 @@
 """Lists the revisions in a store's git repository, and builds a revision in a cached clone.
 
-The user's own clone is only read. Each new revision starts from a copy of the most recently used one, so that an
-incremental build can reuse the files that have not changed.
+Each revision is built in a clone of its own, so the user's clone is never changed. A new clone starts as a copy of the
+most recently used clone, including its build output. An incremental build then has to redo only what has changed.
 """
 
 from __future__ import annotations

@@ -1,11 +1,10 @@
 """Finds out which node really responded to an operation.
 
-A client is told which node to use, but the adapter or its client library may pick another one. The field `node` in the
-history can then be wrong.
+For example, the harness tells a client to use n1, but the adapter or its client library sends the request to n2. The
+history may then wrongly say n1. The harness notes n2 in RESPONDERS_FILE, and uses that only in messages to the user.
 
-The right node is stored separately in RESPONDERS_FILE, and is used only in text for the user. The history is not
-corrected, because failures get their labels from it, such as `stale-read/leader`. If those labels changed, users' lists
-of known failures would stop matching.
+The history is left wrong on purpose. A failure's label, such as `stale-read/leader`, depends on the node in the
+history. Users list known failures by label, so correcting the node would break their lists.
 
 This module runs in the adapter's environment, so it uses only the standard library and msgspec.
 """
@@ -56,10 +55,10 @@ def record_responding_node(attempt: OperationAttempt, responder: str | None) -> 
 
 
 def get_actual_responding_node(attempts: Sequence[OperationAttempt]) -> str | None:
-    """Returns the node that really responded to an operation, if the history does not already name that node.
+    """Returns the node that really responded to an operation, or None if the history needs no correction.
 
-    This happens when a client library picks a node by itself. Returns "" if the responding node is unknown, and None if
-    there is nothing to correct.
+    The history can name the wrong node when a client library picks a node by itself. If it is unknown which node the
+    library picked, the result is "".
     """
     if attempts and attempts[-1].has_response and isinstance(attempts[-1].body, dict):
         return attempts[-1].body.get(RESPONDER_KEY)

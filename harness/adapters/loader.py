@@ -262,8 +262,8 @@ def _configure_adapter(system: System, choice: AdapterChoice) -> None:
         if is_missing and hasattr(adapter_class, fallback):
             setattr(system, name, getattr(system, fallback))
     system.build = choice.build
-    # Set `system.source` only if the harness has built the store, in which case it names the folder of that build.
-    # Other adapters may use the attribute `source` for their own purposes.
+    # If the harness has built the store, tell the adapter which folder holds that build. If not, leave `system.source`
+    # alone, because the adapter may use that attribute for something else.
     if choice.source:
         system.source = Path(choice.source)
     defaults = {name: values[0] for name, values in read_declared_settings(adapter_class).items()}
@@ -325,8 +325,9 @@ def _list_public_methods(adapter_class: type[System]) -> set[str]:
     methods = {
         CURRENT_NAMES.get(name, name)
         for name, _ in inspect.getmembers(adapter_class, callable)
-        # Find each renamed method by its old name only, such as `leads` for `is_leader`. An old adapter may use the new
-        # name for an unrelated helper. New adapters are covered too, because they get the old name as an alias.
+        # Skip the new names of renamed methods. For example, `leads` was renamed to `is_leader`, but an old adapter's
+        # `is_leader` may be an unrelated helper. A real `is_leader` is not missed, because it also appears under its
+        # alias `leads`.
         if not name.startswith("_") and name not in EARLIER_NAMES
     }
     if _has_outdated_delete(adapter_class):
@@ -382,8 +383,9 @@ def _read_optional_declarations(system: System) -> _OptionalDeclarations:
 def _read_role_declarations(system: System, role_counts: Mapping[str, int]) -> dict[str, Any]:
     """Reads the adapter's `roles` (kinds of nodes), its default `faults`, and whether it has a `ready` method.
 
-    Older adapters may use the names `faults` and `ready` for something else. So both count only if the adapter declares
-    `roles` or `compose`. A `ready` method with the decorator `@readiness_check` always counts.
+    `faults` and `ready` are ignored unless the adapter declares `roles` or uses Docker Compose. This protects older
+    adapters, which may use those two names for something else. However, a `ready` method with the decorator
+    `@readiness_check` is never ignored.
     """
     adapter_name = type(system).__name__
     has_leader = "is_leader" in _list_public_methods(type(system))
@@ -421,8 +423,9 @@ def _is_ready_marked_as_readiness_check(system: System) -> bool:
 def _mentions_roles(system: System) -> bool:
     """Returns whether it is safe to read the adapter's attribute `roles`.
 
-    A plain attribute is always safe. A property may be an older adapter's unrelated code, which fails without a running
-    cluster. So a property counts as safe only if the adapter's source code contains the text "Role(".
+    Reading is risky only if `roles` is a property. An older adapter may have an unrelated property of that name, which
+    queries the cluster and fails while none is running. A real declaration of roles creates `Role` objects. So a
+    property is considered safe only if the text "Role(" appears in the adapter's source code.
     """
     if not isinstance(inspect.getattr_static(system, "roles", None), property):
         return True

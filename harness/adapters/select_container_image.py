@@ -40,8 +40,8 @@ def ensure_adapter_image(
     """Returns the image of an adapter's nodes, and builds it if the Docker engine lacks it. Raises `ClusterError`."""
     adapter_folder = Path(choice.file).parent
     with contextlib.closing(connect_to_engine()) as engine:
-        # The built-in store names the folder of its code in the setting `source`. Run that store in an image that
-        # contains the code, Python and the required libraries.
+        # For the built-in store, the setting `source` is the folder with the store's code. Use an image that contains
+        # this code, Python and the required libraries.
         if source := choice.settings.get("source"):
             tag = ensure_node_image(Path(source), print_message, engine)
             return ensure_store_image(ImageRequest(image=tag), print_message, engine)

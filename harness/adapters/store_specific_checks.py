@@ -1,7 +1,9 @@
-"""Lets the harness treat a particular store specially, for example by comparing the Raft logs on its nodes' disks.
+"""Defines extra checks for particular stores, such as comparing the Raft logs on the nodes' disks.
 
-This code runs inside the harness process, where the code of users' adapters never runs. So only stores that come with
-Splitbrain can have such checks. `harness/adapters/catalog.py` looks them up for a store.
+Only the stores that come with Splitbrain can have extra checks. A user's adapter cannot add any, because the checks run
+in the harness process, which never executes a user's adapter.
+
+`harness/adapters/catalog.py` looks up which checks a store has.
 """
 
 from __future__ import annotations

@@ -15,7 +15,8 @@ from typing import Any, NamedTuple
 ACCOUNTS = tuple(f"account-{number}" for number in range(5))
 OPENING_BALANCE = 100
 # A client acknowledges each queue message that it receives. If the store does not confirm that acknowledgement, the
-# history records {"unacknowledged": message}. `checker/models/work_queues.py` must use the same key.
+# history records {"unacknowledged": message}. Keep this string equal to UNACKNOWLEDGED in
+# `checker/models/work_queues.py`.
 UNACKNOWLEDGED = "unacknowledged"
 MAX_FORMATTED_LENGTH = 80
 

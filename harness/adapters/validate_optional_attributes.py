@@ -1,10 +1,11 @@
-"""Reads and validates an adapter's optional attributes, such as `varied`, `maintenance` and `custom_faults`.
+"""Reads and validates an adapter's optional attributes, such as `maintenance` and `custom_faults`.
 
-An older adapter may already use these names for something else. So only a class attribute of the expected type counts,
-such as a dict for `varied`.
+An older adapter may already use one of these names for something else, and must keep working. Take `maintenance`, which
+should be a list of method names:
 
-A class attribute of another type is ignored, and the user gets a note in case it is a mistake. A method or an instance
-attribute with such a name is ignored silently.
+- If it is a class attribute that holds a list, it is used.
+- If it is a class attribute of the wrong type, it is ignored. The user gets a note, in case this is a mistake.
+- If it is a method or an instance attribute, it is ignored silently.
 
 This module runs in the adapter's environment, so it uses only the standard library.
 """

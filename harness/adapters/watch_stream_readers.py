@@ -161,10 +161,12 @@ class WatcherGroup:
         self._newest_revision = 0
 
     def poll(self, prefix: str, request: WatchRequest, node: Node) -> tuple[str, dict[str, Any]]:
-        """Returns the name of the node that serves a watch, and the events that have arrived since the last call.
+        """Fetches the events that a watch has received since the last call. Returns (name of serving node, events).
 
-        The events have the format of `checker/models/watch.py`. If the watch has no open stream, it connects to `node`.
-        If the stream has failed, its remaining events are returned first, and the next call raises the error.
+        A watch keeps one stream of events open between calls. If no stream is open, this method opens one to `node`. If
+        the stream has failed, this call still returns the remaining events, and the next call raises the error.
+
+        The events have the format of `checker/models/watch.py`.
         """
         deadline = time.monotonic() + node.seconds * WAIT_SHARE_OF_TIMEOUT
         watcher = self._watchers.setdefault((prefix, request.watcher), Watcher())

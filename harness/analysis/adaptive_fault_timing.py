@@ -59,8 +59,9 @@ class FaultTiming:
             return True
         if any(self.would_exceed_outage_limit(fault, unrecovered) for fault in scheduler.timed_faults_due_by(now_ns)):
             return True
-        # `planned_faults_end_ns` is set once a run is being extended with extra faults. Those faults need not wait for
-        # the cluster to recover here, because they are already injected one after another.
+        # The checks below give the cluster time to recover between faults. Skip them if the run has been extended
+        # beyond its planned end (`planned_faults_end_ns` is set). An extended run adds a fault only after the cluster
+        # has recovered from the previous one.
         if not self._paces_faults() or self._is_replay or log.planned_faults_end_ns:
             return False
         # Delay new faults while an earlier fault has not been applied yet. For example, a power cut may be waiting for
@@ -123,9 +124,10 @@ class FaultTiming:
     def would_exceed_outage_limit(self, fault: Fault, unrecovered: AbstractSet[str]) -> bool:
         """Returns whether starting this fault now could take down too many nodes of one role (kind of node).
 
-        An adapter can limit how many of a role's nodes may be down at once (`at_most_down`). Each fault respects that
-        limit when it picks its targets (`harness/faults/parse_targeted_fault_names.py`), but two faults together might
-        not. So the result is True if another fault already has nodes of the same role down.
+        For example, an adapter may say that only one of its three database nodes may be down at a time
+        (`at_most_down`). Each fault obeys that limit on its own (`harness/faults/parse_targeted_fault_names.py`), but
+        two faults together could take down two nodes. To be safe, a role with such a limit gets only one outage at a
+        time.
         """
         log = self._log
         if not log.plan.roles or fault.family not in OUTAGE_TYPES:

@@ -1,10 +1,10 @@
 """Finds the nodes whose files a fault has corrupted. The store is not blamed if such a node stops working.
 
-The node may exit or stop serving at any later time, and its copy of the data is not trusted. There is no time limit,
-because a store may read the damaged part long after the fault.
+For the rest of the run, the node may exit or stop serving, and its copy of the data is not trusted. There is no time
+limit, because a store may read the damaged part long after the fault.
 
-This holds even after the damaged file has been repaired. By then, the store may have copied the wrong value elsewhere,
-or truncated a log that it could not read.
+Repairing the file does not make the node trustworthy again. By then, the store may have copied the wrong value
+elsewhere, or truncated a log that it could not read.
 
 Wrong responses to clients, and failures of other nodes, still count as violations.
 """
@@ -34,8 +34,8 @@ MAX_LISTED_DAMAGE = 8
 def corrupted_nodes(log: RunLog, at_ns: float = math.inf) -> set[str]:
     """Returns the nodes whose disks a bit-rot fault may have corrupted by the time `at_ns`.
 
-    If nodes report corruption themselves (`reports_corrupted_nodes`), these are the nodes that have refused to start.
-    Otherwise, every target of a bit-rot fault counts.
+    Normally, this is every node that a bit-rot fault has hit. But some clusters can tell when a node refuses to start
+    because of corrupted data (`reports_corrupted_nodes`). For those clusters, only the nodes that refused are returned.
     """
     if log.capabilities.reports_corrupted_nodes:
         return set(log.refused_starts)

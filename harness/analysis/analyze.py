@@ -1,7 +1,7 @@
 """Decides the outcome of a run from its log. The analysis does not modify the log, write files or use the cluster.
 
-Single runs, seed searches, replays, `shrink`, `export`, `bisect` and campaigns are all analyzed here, and `check` uses
-the same `check_workload_history` on a run's folder. A history therefore gets the same verdict from every command.
+Every command that runs a test gets its outcome from this module. The command `splitbrain check`, which can recheck a
+saved run, also calls `check_workload_history`. So a history gets the same verdict from every command.
 
 | module | findings |
 |---|---|

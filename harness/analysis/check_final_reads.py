@@ -1,8 +1,8 @@
 """Checks the final reads of a store that may serve stale reads: once it has healed, all its nodes must be up to date.
 
-There is one exception. An update that timed out may take effect at any later time, even during the final reads. One
-node then shows the update a moment before the others do, which such a store allows. The history cannot tell whether the
-other nodes ever caught up, so the verdict is "unknown".
+An update with an unknown outcome can make this impossible to decide, because it may take effect as late as during the
+final reads. For example, n1 already returns the new value, while n2 still returns the old one. This store allows n2 to
+lag for a moment, and the history does not show whether n2 ever caught up. In that case, the verdict is "unknown".
 """
 
 from __future__ import annotations

@@ -31,8 +31,9 @@ ELECTION_REPORT_DELAY_NS = 500 * MILLISECOND
 CATCH_UP_AFTER_RESTART_NS = 2 * SECOND
 EXPLAINED_ROLES = {
     UNKNOWN_ROLE: {RESTARTED},
-    # A bug that lets followers serve stale reads can also affect a new leader, which may still lag behind or may not
-    # really have been the leader yet. The same bug cannot explain stale reads from an established leader.
+    # Suppose that a bug lets followers serve stale reads. A node that is elected at about the time of a read may still
+    # be a follower, or lag behind, when it serves that read. So the bug explains NEW_LEADER too. It does not explain
+    # LEADER, which stands for an established leader.
     FOLLOWER: {DEPOSED_LEADER, RESTARTED, NEW_LEADER},
     RESTARTED: {DEPOSED_LEADER},
     LEADER: {NEW_LEADER},
@@ -96,10 +97,11 @@ def was_elected_during_operation(elected_ns: int, start_ns: int, end_ns: int, ti
 
 
 def pick_one_role_per_stale_read_bug(roles: Iterable[str]) -> list[str]:
-    """Takes the role of the node behind each stale read, and returns the roles that point to separate bugs.
+    """Groups stale reads by their likely bug, and returns one node role for each bug, the most frequent role first.
 
-    For example, ["follower", "deposed-leader"] gives ["follower"]. One bug explains both: if followers serve reads
-    without asking the leader, deposed leaders will do so too. The most frequent role comes first.
+    `roles` has one entry per stale read: the role of the node that served the read. For example, ["follower",
+    "deposed-leader"] gives just ["follower"]. One bug explains both reads: if followers serve reads without asking the
+    leader, deposed leaders will do so too.
     """
     counts = Counter(roles)
     explained = {other for role in counts for other in EXPLAINED_ROLES.get(role, ())}

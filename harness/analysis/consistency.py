@@ -100,8 +100,9 @@ def check_workload_history(workload: str, events: Events, store_consistency: str
     for other in explain_other_invalid_keys(workload, events, verdict):
         if other.rule in RULES_FORBIDDEN_AT_EVERY_LEVEL:
             return msgspec.structs.replace(other, operations=verdict.operations, per_key=verdict.per_key)
-    # Try a weaker consistency model only if that could help. Some results are wrong under every model, such as a wrong
-    # total of bank balances. The checker marks those by setting `verdict.way` to "answers" or "totals".
+    # Try a weaker consistency model only if that could help. `verdict.way` names the algorithm that found the
+    # violation. The algorithms "answers" and "totals" find results that are wrong under every model, such as bank
+    # balances that do not add up.
     if verdict.verdict != "invalid" or verdict.way in {"answers", "totals"}:
         return verdict
     return _check_weaker_consistency(consistency, verdict, events, check_linearizability)

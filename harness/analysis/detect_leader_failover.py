@@ -67,11 +67,10 @@ def find_leader_isolation_period(fault: Fault, log: RunLog) -> LeaderAbsence | N
 
 
 def _can_elect_leader(nodes: Collection[str], role: RoleLayout) -> bool:
-    """Returns whether `nodes` are enough to elect a new leader for their group of nodes, such as a shard.
+    """Returns whether `nodes` are enough to elect a new leader among `role.nodes`, such as the nodes of one shard.
 
-    `role` describes the group. An election normally needs a majority of it. But if the group has just a primary and one
-    replica, the replica is enough, because nodes outside the group decide on the failover. Redis Cluster works that
-    way.
+    An election normally needs a majority. The exception is a shard with just a primary and one replica, as in Redis
+    Cluster. There the replica alone is enough, because nodes outside the shard decide on the failover.
     """
     is_primary_with_replica = bool(role.name) and len(role.nodes) == 2
     return 2 * len(nodes) > len(role.nodes) or (is_primary_with_replica and bool(nodes))

@@ -32,9 +32,9 @@ INTERRUPTED_MESSAGE = "interrupted before the end"
 # update. The Elle checker calls it a "lost update", but here that name is reserved for data that the store has lost.
 MISSED_UPDATE = "missed-update"
 
-# A violation of one of these invariants is only a symptom of an earlier mistake. For example, two leaders in one term
-# may result from a node that voted twice. The other invariants catch such mistakes directly, so they are reported
-# first. Within this list, earlier entries are closer to the root cause.
+# Violations of these invariants are reported after all others, because they are only symptoms of an earlier mistake.
+# For example, two leaders in one term may result from a node that voted twice, so the double vote is reported first.
+# Within this list, earlier entries are closer to the root cause.
 DOWNSTREAM_INVARIANTS = (
     "leader-completeness",
     "log-matching",
@@ -61,8 +61,9 @@ class Finding(msgspec.Struct, frozen=True, omit_defaults=True):
 
     outcome: Outcome  # The outcome that the run would have if this were its only finding.
     check: Check
-    # What was broken. Examples are an anomaly such as "stale-read", a Raft invariant, a recovery step that did not
-    # happen, and a logged error with its numbers masked.
+    # Names the kind of problem. For example, it can be an anomaly such as "stale-read", the name of a Raft invariant,
+    # or a recovery step that did not happen. For an error in a node's log, it is the message with its numbers replaced
+    # by placeholders.
     rule: str = ""
     # A detail that tells apart two bugs that break the same rule. For a stale read, it is the state of the serving
     # node, such as "deposed-leader". It can also be the name of a protocol mistake, a node's error message, or the

@@ -88,8 +88,10 @@ CAUSE_BY_PHRASE = {
     "knows to have lost its own": "follows",
     "and lost what was committed": "lost",
 }
-# Old releases labelled a broken invariant as "<invariant>: <text>". For the invariants in this set, the text can name a
-# specific cause. Such a label must not be shortened to "<invariant>", which would match failures with any cause.
+# Old releases labelled a broken invariant as "<invariant>: <text>". Converting such a label to the current form
+# normally drops any text that is not recognized. For the invariants in this set, the text is kept, because it can name
+# one specific cause. Without the text, a user's entry for one known failure would match every violation of the
+# invariant.
 RULES_SIGNED_BY_CAUSE = {
     "commit-on-quorum",
     "configuration-in-force",
@@ -235,8 +237,9 @@ def migrate_legacy_failure_signature(signature: str) -> str:
         return prefix
     if cause := _find_cause_in_message(rest):
         return f"{prefix}/{cause}"
-    # If the old label names a cause that is not recognized, keep the label unchanged, so that it matches no failure.
-    # Returning just the invariant's name would match every cause, and could hide unrelated bugs.
+    # The old label has the form "<invariant>: <text>". If the text is only a general description, drop it. If it
+    # describes a specific cause that is not recognized, keep the whole label, which then matches no failure. Dropping
+    # that text would make the label match every violation of the invariant, and could hide unrelated bugs.
     return signature if _names_a_cause(prefix, rest) else prefix
 
 

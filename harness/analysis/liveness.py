@@ -39,8 +39,9 @@ def findings_for_missing_final_reads(log: RunLog, exited_nodes: set[str]) -> lis
         return [Finding(Outcome.INFRASTRUCTURE, Check.INFRASTRUCTURE_ERROR, evidence=evidence)]
     unresponsive = {node for _, node in log.unresponsive_nodes}
     corrupted = corrupted_nodes(log)
-    # A node whose disk was corrupted on purpose is allowed to stop responding. But the other nodes must still serve
-    # every key. So the corruption is no excuse if some key could not be read from any node.
+    # A node whose disk was corrupted on purpose is allowed to stop responding, but the other nodes must still serve
+    # every key. `unread_keys` lists the keys that no node has served. If there are any, one corrupted node does not
+    # explain the failure.
     is_more_than_corruption = bool(log.unread_keys and unresponsive & corrupted)
     if unresponsive and unresponsive <= exited_nodes | corrupted and not is_more_than_corruption:
         return [
@@ -80,8 +81,8 @@ def _has_adapter_worked_before(log: RunLog) -> bool:
         final_read = WORKLOADS[workload].final
         if (workload, final_read) in succeeded:
             return True
-        # Some workloads read only at the end of the run, so no earlier read can show that the adapter works. For those
-        # workloads, accept any successful operation as evidence instead.
+        # Some workloads never read until the final reads at the end of the run. If those fail, there is no other read
+        # to go by. So for such a workload, any successful operation counts as proof that the adapter works.
         if final_read not in WORKLOADS[workload].kinds and any(name == workload for name, _ in succeeded):
             return True
     return False

@@ -215,10 +215,12 @@ def _started_type_criteria(log: RunLog) -> dict[str, PassCriterion]:
 
 
 def _explain_skipped_fault(log: RunLog, fault: Fault) -> str | None:
-    """Returns why a user-defined fault or a file corruption was started but then given up. Otherwise returns None.
+    """Returns why a user-defined fault or a file corruption was abandoned after it had started.
 
-    Whether these faults work depends on the store, so a longer run would not help. The user is therefore shown this
-    reason instead of the usual advice to run for longer.
+    Returns None if the fault was not abandoned, or is of another type.
+
+    When a fault has not taken effect, the user is normally advised to run the test for longer. These two types of fault
+    work only if the store allows it, so more time would not help. The user is shown this reason instead.
     """
     steps = log.steps_by_phase(fault.id)
     depends_on_store = fault.family not in FAULT_TYPES or fault.family == BIT_ROT.name
@@ -284,8 +286,8 @@ def _fault_phase_criterion(log: RunLog, fault: Fault, phase: FaultPhase, phase_l
 def _crash_point_criteria(log: RunLog) -> list[PassCriterion]:
     """Checks that at least one `crash` fault has killed a node at a file system call, as it is meant to.
 
-    A `crash` fault may first restart the node as a preparation. That restart does not count, because it tests no more
-    than a plain kill.
+    The fault may have to restart the node first, for example in order to crash it during its recovery. That restart
+    does not count as a crash, because it tests no more than a plain kill.
     """
     if CRASH.name not in log.fault_types or not log.capabilities.has_crash_points or CHAOS in log.plan.faults:
         return []
@@ -333,6 +335,9 @@ def _baseline_load_criteria(log: RunLog) -> list[PassCriterion]:
 def _criteria_for_load_under_faults(log: RunLog) -> Iterator[tuple[PassCriterion, bool]]:
     """Checks that each kind of operation succeeded often enough while faults were injected.
 
+    Each kind must keep up a fraction of its throughput from before the faults (MIN_RATE_SHARE_UNDER_FAULTS). A rare
+    kind must instead succeed a fixed number of times (MIN_SUCCESSES_PER_KIND).
+
     Yields (criterion, is_final) for each kind. `is_final` is True if extending the run could not change the result.
     """
     planned_end_ns = log.planned_faults_end_ns or log.faults_end_ns
@@ -340,29 +345,30 @@ def _criteria_for_load_under_faults(log: RunLog) -> Iterator[tuple[PassCriterion
     planned_duration_ns = max(0, planned_end_ns - start_ns)
     in_baseline = _count_successes(log, BEFORE_RUN_NS, log.baseline_end_ns)
     under_planned_faults = _count_successes(log, start_ns, planned_end_ns)
-    # Normally, only successes before the faults end count toward the minimum. If the store has several kinds of nodes
-    # (roles), later successes count too. That store may serve nothing while its only database is down, so a short run
-    # could otherwise never pass.
+    # Decide until when successes count toward MIN_SUCCESSES_PER_KIND. Normally, that is until the faults end. But a
+    # store with several kinds of nodes (roles) may serve nothing during a fault, for example while its only database is
+    # down. A short run could then never pass, so for such a store, count to the end of the run.
     last_counted_ns = NEVER_NS if log.plan.roles else log.faults_end_ns
     under_all_faults = _count_successes(log, start_ns, last_counted_ns)
     for kind in log.operation_kinds:
         share = round(MIN_RATE_SHARE_UNDER_FAULTS * in_baseline[kind] * planned_duration_ns / log.baseline_end_ns)
-        # The required number of successes normally grows with the rate before the faults. When two builds are compared
-        # (`plan.side` is set), clients start at full speed, so that number would be too high. Use the fixed minimum.
+        # `share` is the number of successes to require, based on the throughput before the faults. Do not use it in a
+        # run that compares the speed of two builds (`plan.side` is set). There, clients send as fast as they can only
+        # until the faults begin, so `share` would be far too high.
         is_frequent = share > MIN_SUCCESSES_PER_KIND and not log.plan.side
         if is_frequent:
             # Count only the successes during the planned faults, even if the run was extended. A store that rejected
             # its clients during those faults must not pass by serving them later.
             minimum, count = share, under_planned_faults[kind]
         else:
-            # Require only the fixed minimum of successes. If the run was extended, successes in the extension count
+            # Require just a few successes. If the run was made longer than planned, count those from the extra time
             # too.
             minimum, count = MIN_SUCCESSES_PER_KIND, under_all_faults[kind]
         if count >= minimum:
             advice = ""
         elif is_frequent:
-            # Advise the user to inject fewer faults. More load would not help, because the required number of successes
-            # grows with the load.
+            # Too few operations succeeded, so advise the user to inject fewer faults. Sending more operations would not
+            # help, because `minimum` grows in proportion to the throughput.
             advice = ADVICE_FEWER_FAULTS
         else:
             advice = _advise_on_load(log, kind, start_ns, log.faults_end_ns)
@@ -373,9 +379,11 @@ def _criteria_for_load_under_faults(log: RunLog) -> Iterator[tuple[PassCriterion
 def _find_start_of_faults(log: RunLog) -> int:
     """Returns the time from which successful operations count as having happened under faults.
 
-    That is normally the planned start of the faults. If the adapter declares several kinds of nodes (roles), it is the
-    time at which the first fault really began, which may be later. Counting earlier successes would let a store pass
-    even if it never served again after that fault.
+    Normally, this is the planned start of the faults.
+
+    For a store with several kinds of nodes (roles), it is the time at which the first fault really began. For example,
+    suppose that faults are planned from 5 s, but the first one begins at 7 s and the store never serves again. The
+    successes between 5 s and 7 s must not let the store pass.
     """
     if not log.plan.roles:
         return log.baseline_end_ns
@@ -451,8 +459,9 @@ def _partition_periods(log: RunLog) -> list[tuple[int, int]]:
     """
     periods = []
     for fault in log.schedule:
-        # Skip a partition that may cut off a node which every read needs, such as the only database. A store with
-        # several kinds of nodes (roles) may have such a node, and a target chosen by the user may be one.
+        # Leave out a partition if a correct store might serve no reads during it. That happens if the partition cuts
+        # off a node that every read needs, such as the only database. This is possible if the user has chosen which
+        # node to cut off, or if the store has several kinds of nodes (roles).
         if fault.family != PARTITION.name or ":" in fault.parameters.get(VARIANT_PARAMETER, "") or log.plan.roles:
             continue
         steps = log.steps_by_phase(fault.id)
@@ -514,8 +523,9 @@ def _election_criteria(log: RunLog) -> list[PassCriterion]:
     kills need one election, and four kills need two.
     """
     started_ids = {fault.id for fault in started_faults(log)}
-    # Include scheduled kills that the run did not reach. Otherwise, a very slow run could pass without ever replacing a
-    # leader. Leave out a kill only if it was waiting for an event that never happened.
+    # List all scheduled kills of the leader, even those that a slow run never got to. With an empty list, no election
+    # would be required, so the run could pass without ever replacing a leader. Leave out a kill only if it was waiting
+    # for an event that never happened.
     kills = [
         fault
         for fault in log.schedule

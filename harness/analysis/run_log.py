@@ -49,7 +49,7 @@ class NodeLogs(msgspec.Struct, frozen=True):
     # For each node, the parts of its output to search for errors. Some faults, such as a failing disk, make even a
     # correct node log errors. Output from the time of such a fault is left out.
     spans: dict[str, list[OutputSpan]]
-    # The end of the run on the cluster's clock. Unlike most times, it is not relative to the start of the run.
+    # When the run ended, in nanoseconds since the cluster was created. Most other times count from the run's start.
     end_ns: int
     error_patterns: tuple[str, ...] = ()
     ignore_patterns: tuple[str, ...] = ()

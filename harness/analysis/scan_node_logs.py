@@ -4,12 +4,12 @@ An error is ignored in these cases:
 
 - The process was exposed to a fault under which a correct node may exit, such as a failed fsync.
 - The node had a wrong clock, had been removed from the cluster, or had a corrupted file.
-- The error looks like a deliberate abort, in a store that is designed to fail fast.
-- The error looks like a deliberate abort, in a process that never began to serve.
 - The adapter's `log_ignore` matches the error.
 - The node wrote the error while the cluster was being shut down.
 
-`node_exits.py` separately checks the exits that follow deliberate aborts.
+A program may also abort on purpose, for example because it cannot start. Errors that look like this are ignored if the
+process never accepted a connection, or if the store is designed to fail fast. The exit of the process is checked
+separately, in `node_exits.py`.
 """
 
 from __future__ import annotations

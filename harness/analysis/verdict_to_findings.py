@@ -161,8 +161,8 @@ def _verdicts_of_other_keys(log: RunLog, workload: str, consistency: str, verdic
 def _split_stale_reads_by_role(finding: Finding, stale_reads: list[ServedOperation], log: RunLog) -> Iterator[Finding]:
     """Splits a finding about stale reads by the role of the node that served each read, such as leader or follower.
 
-    Stale reads from different roles usually come from different bugs, so they are reported separately. A role is left
-    out if another role's bug probably explains its stale reads too.
+    Stale reads from leaders and from followers usually come from different bugs, so each role gets its own finding. But
+    if one bug probably explains two roles, such as follower and deposed leader, only one of them is reported.
     """
     roles = NodeRoles(log)
     read_roles = [roles.role_during(read.node, read.invocation["t"], read.end_ns) for read in stale_reads]
@@ -175,8 +175,9 @@ def _split_stale_reads_by_role(finding: Finding, stale_reads: list[ServedOperati
         example = stale_reads[read_roles.index(role)]
         described_role = role
         if (responder := log.responders.get(example.invocation.get("op", ""))) is not None:
-            # The history names the wrong node for this read. Name the real node in the message, without calling it a
-            # leader or a follower. Keep the failure's label (`part`), because users' lists of known failures use it.
+            # The client sent this read to another node than the history says, so name the real node in the message.
+            # `role` was looked up for the wrong node, so leave it out of the message. Still keep `role` in `part`,
+            # because users' lists of known failures match on that field.
             example, described_role = example._replace(node=responder), UNKNOWN_ROLE
         evidence = _describe_stale_read(example, described_role, read_roles.count(role), is_additional=index > 0)
         yield msgspec.structs.replace(finding, part=role, node=example.node, evidence=evidence)

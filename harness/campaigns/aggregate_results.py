@@ -57,8 +57,9 @@ class FailureBucket(msgspec.Struct):
     cell: int
     example: FailureExample
     runs: int = 0
-    # In a simulation, each failing run is repeated with different timing, and this counts the kinds of failure that
-    # appear. Two buckets with similar counts probably come from the same bug.
+    # In a simulation, each failing run is repeated with different timing, which can produce different symptoms. This
+    # field counts how often each symptom appeared. If two groups of failures show a similar mix of symptoms, they
+    # probably come from the same bug.
     variant_signatures: Counter[str] = msgspec.field(default_factory=Counter)
 
 

@@ -87,8 +87,9 @@ class CommitPosterior:
         probabilities = self.first_bad_probabilities()
         is_untestable = np.isin(np.arange(len(probabilities)), list(self.untestable))
         indexes, total = [], 0.0
-        # An untestable commit is exactly as suspicious as the next testable one, because no run can tell them apart.
-        # List the testable commit first, because the failure can actually be observed on it.
+        # Go through the commits from most to least likely. An untestable commit always ties with the next testable one,
+        # because no run can tell them apart. In a tie, take the testable commit first, because the failure can actually
+        # be observed on it.
         for index in np.lexsort((is_untestable, -np.round(probabilities, 6))):
             indexes.append(int(index))
             total += probabilities[index]

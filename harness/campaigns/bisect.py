@@ -136,12 +136,13 @@ class _BisectSearch:
             self._test_commit(index)
 
     def _test_commit(self, index: int) -> None:
-        """Replays the failing run on one commit, and records how often it failed and passed.
+        """Replays a failing run several times on one commit, and records how many replays failed and how many passed.
 
         The commit is marked as untestable in two cases:
 
         - Replaying raises `ClusterError` or `UsageError`.
-        - No replay passes or shows the failure. At least two are tried, because a busy machine may spoil one.
+        - Every replay is useless: it neither passes nor shows the original failure. At least two replays are tried,
+          because a busy machine may spoil one.
         """
         commit, title = self._commits[index]
         skip_reason = ""

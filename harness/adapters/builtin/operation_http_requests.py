@@ -30,8 +30,8 @@ PAIR_KEY_SUFFIXES = (".a", ".b")
 OPEN_SESSION_REQUEST = HttpRequest("POST", "/sessions")
 OPEN_SESSION_ATTEMPT_TIMEOUT_NS = SECOND
 MAX_CAS_RETRIES = 8  # A read-modify-write operation gives up after losing the race against other clients this often.
-# The key of a lock normally stores who holds it. For a lock with fencing tokens, the token already identifies the
-# holder, so this constant is stored instead of a client id.
+# A client takes a lock by writing a value to the lock's key, normally its own id. A lock with fencing tokens needs no
+# id, because the token already identifies the holder. So its clients all write this placeholder.
 ANONYMOUS_HOLDER = 1
 
 OperationScript = Generator[HttpRequest, Any, Any]
@@ -346,10 +346,10 @@ def _to_operation_attempts(attempts: Sequence[Got]) -> tuple[OperationAttempt, .
 
 
 def _has_regular_result(attempts: Sequence[Got], *, is_get: bool) -> bool:
-    """Returns whether the outcome of an HTTP request is known. Only then can an operation send its next request.
+    """Returns whether the attempts of one HTTP request ended with a result that the operation can rely on.
 
-    The outcome is known after a success. It is also known after a rejection such as "key not found", unless an earlier
-    try of the same request may have taken effect.
+    A success is always reliable. A rejection such as "key not found" is reliable only if no earlier attempt may have
+    changed the store. An operation needs a reliable result before it can send its next request.
     """
     if not attempts:
         return False
@@ -413,8 +413,9 @@ class StoreSession(Asker):
             if _has_regular_result(new_attempts, is_get=is_get):
                 response = attempts.pop()
             elif not is_resend:
-                # The request failed, so end the operation. A failed resend does not end it: `append-twice` resends a
-                # successful request on purpose, so the append has already happened.
+                # The request failed, so end the operation. Deliberate duplicates (`is_resend`) do not get here. The
+                # operation `append-twice` sends one after a successful append, and that append stays successful even if
+                # the duplicate fails.
                 return _to_operation_attempts(attempts)
 
     def _send_request(

@@ -74,8 +74,9 @@ class NodeBuild(msgspec.Struct, frozen=True):
     argv: tuple[str, ...]  # `argv` is the start of a node's command line on this machine. It is empty for an image.
     env: dict[str, str]
     source: Path | None  # `source` is the folder that contains raftnode/, or None for an image.
-    # These command line options select the node's behaviour, such as `--build bug:vote-twice`. They are part of `argv`,
-    # but are also stored here because a node in a container does not use `argv`.
+    # The command line options that select the node's behaviour. For example, `--build bug:vote-twice` turns on a
+    # deliberate bug. `argv` already includes these options, but it is only for nodes that run directly on this machine.
+    # Nodes in containers get the options from this field.
     node_options: tuple[str, ...]
     image: str  # This is the id of the container image, or "" if no image has been built from `source` yet.
     # `facts` is saved with each run, to record which code was tested. It holds the build's `name`, a hash of the node's
@@ -269,9 +270,10 @@ def hash_simulator_sources() -> str:
 
 
 def add_raft_settings_to_command_line(build: NodeBuild, limits: Limits) -> NodeBuild:
-    """Returns a copy of `build` whose command line sets the node's `limits`, such as the snapshot interval.
+    """Adds the option `--limits`, which sets timeouts and sizes such as the snapshot interval, to a node's command.
 
-    Some builds contain a deliberate bug that needs a specific value for a limit. That value is never overridden.
+    `build` describes how to start the node, and an updated copy is returned. If the node has a deliberate bug that
+    needs a particular value for some setting, that setting is left unchanged.
 
     Raises:
         ClusterError: The build is a git revision whose node does not have the option --limits.

@@ -1,7 +1,8 @@
 """Runs an external client program, and exchanges lines of text with it without ever blocking past a deadline.
 
-Each client belongs to one node, and must stay on that node's side of a partition. A network namespace or seccomp filter
-enforces this for the node's client process. The program is a child of that process, and so inherits the restriction.
+Network partitions apply to the program automatically. The Python process that starts the program is kept on one node's
+side of each partition, by a network namespace or a seccomp filter. As a child process, the program inherits that
+restriction.
 """
 
 from __future__ import annotations

@@ -109,8 +109,9 @@ class ProgramSession:
         except TimeoutError:
             problem = f'has not written and flushed {{"protocol": {PROTOCOL_VERSION}}}'
             if time.monotonic() - self._started_at > START_TIMEOUT_SECONDS:
-                # Report that the program is too slow to start, but leave it running. After a restart, it would get
-                # another START_TIMEOUT_SECONDS, and operations would only report "still starting" again.
+                # The program has taken too long to start, so report it as broken. Do not restart it, because that would
+                # reset the timer. Later operations would then go back to reporting "still starting", which would hide
+                # the problem.
                 raise ProgramFailedError(f"the client program {problem} in {START_TIMEOUT_SECONDS:g} s") from None
             raise Unreachable(f"the client program is still starting: it {problem} yet") from None
         self._is_ready = True

@@ -21,8 +21,9 @@ from splitbrain.harness.adapters.watch_api import Change, Compacted, Progress, h
 PEER_PORT = 2380
 TRIES = 100  # An append makes at most this many attempts if other clients keep changing the list.
 LEASE_SECONDS = 2
-# Operations that use etcd's lock get this long timeout, so that a client keeps waiting while its node is paused. The
-# lock expires during the pause. The client then resumes its update without the lock, which is the bug to expose.
+# The timeout for operations that use etcd's lock. It is long, to show that the lock is unsafe without a fencing token.
+# While a client's node is paused, the client's lock expires. With this timeout, the client outlasts the pause, and then
+# finishes its update although it no longer holds the lock.
 LOCK_SECONDS = 10.0
 DEFAULTS: Mapping[str, Any] = {
     "program": "etcd",

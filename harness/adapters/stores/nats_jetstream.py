@@ -203,8 +203,9 @@ class Nats(System):
             # Faults are normally lengthened to outlast NATS's slow leader elections. A single node holds no elections,
             # so its faults keep their usual length.
             self.time_scale = 1.0
-            # Use a longer client timeout. Each node has one client process, so here all clients share a process, which
-            # can be slow. A short timeout would only cause needless reconnects, as there is no other node to try.
+            # The harness runs one client process per node. With a single node, all clients share one process, which can
+            # be slow, so use a longer timeout. A short one would only cause needless reconnects, because there is no
+            # other node to try.
             self.client_timeout_seconds = 3.0
         return resolve_program(self.settings)
 
@@ -365,7 +366,8 @@ class NatsStream(Nats):
         """Caches, for each list, the sequence numbers that the previous read asked NATS for.
 
         Reading a list takes one request per element: "return the first message at or after sequence number N". Each N
-        is normally known only from the previous response. With this cache, a read can send all its requests at once.
+        comes from the previous response, so the requests would have to be sent one by one. But lists only grow at the
+        end, so a read needs the same numbers as the read before it. It can send the requests for those all at once.
         """
         return {}
 

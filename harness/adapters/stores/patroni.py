@@ -3,8 +3,10 @@
 # ///
 """The adapter for PostgreSQL with Patroni: registers with compare-and-set, lists and transactions.
 
-Each node also runs an etcd member. Clients connect to the primary. `--build PROGRAM` names a Patroni other than the one
-in PATH. PostgreSQL is the one whose `initdb` is in PATH, or else Debian's.
+Each node also runs an etcd member. Clients connect to the primary.
+
+Patroni is taken from PATH, unless `--build PROGRAM` gives another executable. PostgreSQL is found by looking for
+`initdb` in PATH, and then in Debian's folder /usr/lib/postgresql.
 """
 
 from __future__ import annotations
@@ -74,10 +76,10 @@ class Patroni(System):
     database_user = CLIENT_USER
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
-        """Lets a subclass's clients connect as the superuser, unless the subclass sets `database_user`.
+        """Makes the clients of a subclass connect as the superuser, unless the subclass sets `database_user`.
 
-        This keeps subclasses from release 0.2.0 working. They may need the superuser's rights. They may also override
-        `begin`, the method that creates the ordinary user.
+        Subclasses that were written for release 0.2.0 could break with an ordinary user. They may need the superuser's
+        rights. Or they may override `begin`, which creates the ordinary user, so that this user would not even exist.
         """
         super().__init_subclass__(**kwargs)
         if not any("database_user" in vars(base) for base in cls.__mro__ if base is not Patroni):

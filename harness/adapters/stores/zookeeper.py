@@ -57,8 +57,8 @@ DEFAULTS: Mapping[str, Any] = {
     # If `purge_hours` is above 0, ZooKeeper keeps only its three newest snapshots, and deletes older snapshots and
     # logs. It does so periodically and at each start.
     #
-    # ZooKeeper does not fsync its periodic snapshots. If they are frequent (a small `snap_count`), one power cut can
-    # destroy all three, and data is lost. So the harness leaves this setting out when it randomizes settings.
+    # The harness never picks a random value for `purge_hours`, because purging can lose data. ZooKeeper does not fsync
+    # its periodic snapshots. If they are frequent (a small `snap_count`), one power cut can destroy all three.
     "purge_hours": 0,
 }
 CONFIG_KEYS = {

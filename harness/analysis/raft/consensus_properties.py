@@ -1,10 +1,9 @@
 """Summarizes which textbook properties of consensus a run has shown, such as agreement and validity.
 
-The summary is saved as `checks/promises.json` for people to read. It mostly repeats what stricter checks have found,
-and so does not decide the run's outcome.
+The summary is saved as `checks/promises.json` for people to read. It mostly repeats what stricter checks have found.
 
-One property is an exception: a node must not receive and acknowledge an update while it is cut off from the majority.
-For the built-in store, doing so is a violation even if the history is linearizable. Other stores only get a note,
+Only one of the properties can make a run fail: a node that is cut off from the majority must not acknowledge new
+updates. If the built-in store does so, the run fails even if the history is linearizable. Other stores only get a note,
 because they may accept such updates by design, for example with a fixed primary.
 """
 

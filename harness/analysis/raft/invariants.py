@@ -1,11 +1,11 @@
 """Checks Raft's invariants on the nodes' event logs after a run, independently of the clients' history.
 
-Clients rarely notice a wrongly committed entry, because its operation usually gets no response. The nodes' own events
-show more: each node logs its votes, appends, truncations and commits. Events include a hash (digest) of the Raft log,
-and equal digests mean equal logs.
+The clients' history misses many Raft bugs. For example, if an entry is wrongly committed and then lost, its client has
+usually had no response, so the history allows the loss. Each node therefore logs its votes, appends, truncations and
+commits as events. Events include a hash (digest) of the Raft log, and equal digests mean equal logs.
 
-The rules have the same names as the simulator's invariants. Section numbers refer to the Raft paper, or to Ongaro's
-thesis where that is stated.
+The table gives each rule's name, which the simulator uses too, and what the rule requires. Section numbers refer to the
+Raft paper, or to Ongaro's thesis where that is stated.
 
 election-safety         A term has at most one leader, and no node follows a different one in that term (figure 3).
 vote-quorum             A leader has the votes of a majority (5.2).
@@ -30,8 +30,10 @@ event log has every event that a peer could know about.
 All timestamps come from one machine's clock, so a cause always has an earlier timestamp than its effect. Only the
 quorum checks depend on the order of events from different nodes.
 
-If an older build does not log some kind of event, the checks that need it are skipped. Leadership transfers need no
-rule, because their bugs show up in the votes. Leases need none, because their bugs show up in the clients' history.
+There are no rules for leadership transfers or leases. A bug in a transfer shows up in the votes, and a bug in a lease
+shows up in the clients' history.
+
+If an older build does not log some kind of event, the checks that need it are skipped.
 
 If a node's event log may have gaps, the verdict is at best "unknown". A violation is then reported only if missing
 events cannot explain it, such as two leaders in one term.
@@ -57,14 +59,14 @@ class RaftCheck(msgspec.Struct):
     """Holds the content of `checks/invariants.json`.
 
     Attributes:
-        lines: The number of events that were checked.
+        lines: The number of lines in the nodes' event logs that were checked. Each line is one event.
         leaders: The number of elected leaders.
         commits: The number of commit events.
         findings: The first violation of each rule, earliest first.
         messages: One line of text for each finding.
         nodes_with_gaps: The nodes whose event logs may be incomplete.
         committed: The index and digest of the last entry that any node has reported as committed.
-        disks: The number of disks that were compared after the run and agree.
+        disks: The number of nodes whose disks could be read for the comparison of Raft logs after the run.
         violation_events: The time and node of each violation that can be traced to one event.
         first_election: The first election. Its time is used to convert the nodes' timestamps to times in the run.
     """

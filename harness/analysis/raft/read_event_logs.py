@@ -17,9 +17,11 @@ from pathlib import Path
 import msgspec
 
 UNKNOWN = -1
-# These events show whether a node may have lost other events. After "events-late", the node buffers its events in
-# memory, because their pipe is almost full. After "events-whole", the buffer is empty again. "ready" marks a start of
-# the node, so anything that was still buffered is lost.
+# These events reveal whether a node's event log may have gaps. A node writes its event log to a pipe.
+#
+# - "events-late": the pipe is almost full, so later events may be held in memory or dropped.
+# - "events-whole": the reader has caught up, and no events are held in memory any more.
+# - "ready": the node has started. Any events that its previous process held in memory are lost.
 BUFFERING_EVENT_KINDS = frozenset({"events-late", "events-whole", "ready"})
 
 EventSource = Path | bytes
