@@ -97,9 +97,9 @@ class FastHistoryBuilder:
         self._last_index = -1
         self._open_rows: dict[int, int] = {}  # The row of each process's pending operation.
         self._skipped = IgnoredTally()
-        # True if a failed or indeterminate operation completed with a list other than its argument. That list may turn
-        # out to be a [key value] pair. This parser cannot separate the key from the value there, so it would have to
-        # fall back to the slower parser.
+        # True if a failed or indeterminate operation was invoked with one value, but completed with a different value
+        # that is a list. This matters if the history writes its values as [key value] pairs. This parser does not split
+        # the pairs in such completions, so it then hands the history over to the slower parser.
         self._has_differing_list_value = False
 
     def add_events(self, events: Sequence[FastEvent], lines: Iterable[int]) -> None:

@@ -1,7 +1,7 @@
-"""Limits the size of the input, and enforces the budget of a check while a history is read.
+"""Limits the size of a history file, and the time and memory that reading it may take.
 
-The budget meter is a context variable because the loops that must check it are spread over all parsers, down to the
-loop over the elements of a single EDN vector.
+A `BudgetMeter` enforces the time and memory limits. Loops in every parser must check the meter, even the loop over a
+single EDN vector. So the meter is kept in a context variable, instead of being passed to each function.
 """
 
 from __future__ import annotations

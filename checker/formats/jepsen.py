@@ -138,9 +138,10 @@ def _decode_simple_lines(lines: Sequence[str]) -> list[FastEvent]:
     if not lines:
         return []
     segments = "\n".join(lines).split('"')  # The odd-numbered segments are the contents of strings.
-    # Strings must stay unchanged. So a zero byte stands in for each string, and the strings are put back at the end.
-    # `_SYMBOLS` has a capture group, so `split` keeps its matches, the EDN keywords and symbols, at the odd indices.
+    # The rewriting below must not alter text inside quotes. So replace each quoted string with a zero byte, and put the
+    # strings back at the end.
     pieces = _SYMBOLS.split("\0".join(segments[::2]))
+    # `split` leaves the EDN keywords and symbols at the odd indices, because `_SYMBOLS` has a capture group.
     pieces[1::2] = map(_symbols_to_json, pieces[1::2])
     segments[::2] = "".join(pieces).replace('"time":-1', '"time":null').replace(" ", ",").split("\0")
     return decode_json_lines_block('"'.join(segments).encode(), len(lines))
@@ -158,8 +159,8 @@ def _symbols_to_json(text: str) -> str:
             json_values += ","
         return json_values
     if not symbols[0].startswith(":"):
-        # A symbol after a comma is either a field name or a list item, such as `nil` in `[1, nil]`. This symbol has no
-        # leading colon, so it is a list item.
+        # A field name starts with a colon, as in `:value`. This symbol has no colon, so it is a list item, like `nil`
+        # in `[1, nil]`.
         return text.replace(" ", "")
     field_name = symbols[0][1:]
     values = symbols[1:]
@@ -375,16 +376,15 @@ def write_history_txt(history: History, file: BinaryIO) -> list[str]:
 def write_jepsen_log(history: History, file: BinaryIO) -> list[str]:
     """Writes a Jepsen log, and returns messages about the information that is lost.
 
-    A register history is adapted for Porcupine's tests, which read such logs. Failed operations are left out, because
-    those tests would treat them as still pending.
-
-    A failed cas is different: the tests assume that it found an unexpected value. So a failed cas is kept if its error
-    reports the value that it found.
+    A register history is written so that Porcupine's tests can read it.
     """
     prefix = "INFO  jepsen.util - "
     register = Register()
     if not register.functions.issuperset(history.functions()):
         return _write_event_lines(history, file, "jepsen-log", prefix)
+    # Leave out failed operations, because Porcupine's tests would treat them as still pending. The exception is a
+    # failed cas, which those tests read as "the comparison failed". Keep a failed cas if its error confirms a mismatch
+    # by reporting the value that it found.
     filtered_history = History(op for op in history if op.type != FAIL or register.observes(op))
     losses = _write_event_lines(filtered_history, file, "jepsen-log", prefix)
     omitted_count = len(history) - len(filtered_history)

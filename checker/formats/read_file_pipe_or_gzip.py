@@ -43,8 +43,8 @@ class Source:
             if not Path(data).is_file():
                 data = _read_pipe(Path(data))
         self._data = data
-        # `_read_prefix` decompresses the data if this flag is set. Clear it first, so that the next line sees the raw
-        # bytes.
+        # Detect gzip from the first raw bytes. The flag must be False during that read, because `_read_prefix` would
+        # otherwise decompress the data.
         self._is_gzip = False
         self._is_gzip = self._read_prefix(len(GZIP_MAGIC)) == GZIP_MAGIC
         encoding_match = _WIDE_ENCODING.match(self._read_prefix(4))

@@ -44,8 +44,9 @@ class Interpretation(NamedTuple):
     # valid only under a lenient interpretation, the user has to choose. Accepting it could hide a violation, and
     # rejecting it could blame a correct store.
     is_fallback: bool = False
-    # A simplified form of this history and model that the fast algorithms can check. It ignores details such as version
-    # numbers and the results of updates. It can miss a violation, but any violation that it finds is real.
+    # A simpler version of this history and model, for the fast algorithms. It leaves out details such as version
+    # numbers and the results of updates. If the simpler history is invalid, so is the full history. If the simpler
+    # history is valid, the full history may still be invalid.
     relaxed: Interpretation | None = None
 
 

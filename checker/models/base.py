@@ -215,10 +215,11 @@ class Model:
         return ""
 
     def doubtful(self, columns: Columns) -> Flags | None:
-        """Returns a boolean array that marks the operations that might be malformed. This speeds up validation.
+        """Returns a boolean array that marks the operations that might be malformed.
 
-        Only the marked operations are validated with `refuses`, so every malformed operation must be marked. The
-        default, None, means that every operation is validated.
+        This optional method speeds up validation, because the checker skips the unmarked operations. So it must mark
+        every operation that the method `refuses` would reject. If it returns None, the checker validates all
+        operations.
         """
         return None
 
@@ -312,11 +313,11 @@ def _select_suspect_operations(history: History, model: Model) -> Iterable[Op]:
 
 
 def is_method_override_up_to_date(model: type[Model], method_name: str, dependencies: set[str]) -> bool:
-    """Returns whether the model has an up-to-date version of the optional fast method `method_name`.
+    """Returns whether the model implements the optional fast method `method_name`, and that method is safe to use.
 
-    A fast method repeats the logic of slower methods, which are named in `dependencies`. If a subclass overrides one of
-    the slower methods, the fast method that it inherits may give different results. So the answer is then False. It is
-    also False if the model has no fast method at all.
+    A fast method duplicates the logic of the slower methods named in `dependencies`. Suppose that a subclass overrides
+    a slower method, such as `step`, but inherits the fast method. The two may now disagree, so the fast method is not
+    safe to use.
     """
     for cls in model.__mro__:
         if method_name in vars(cls):

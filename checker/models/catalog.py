@@ -192,8 +192,8 @@ def infer_model_name(history: History) -> str:
         if _accepts_history(name, history) and make_model(name).suits(history):
             return name
     if len(suitable) == 1:
-        # The only suitable model rejects some operation as malformed. Choose that model anyway, so that the check tells
-        # the user which operation is the problem.
+        # Only one model looks right for this history, but that model finds some operation malformed. Choose it anyway,
+        # so that the user gets an error that names the malformed operation.
         return suitable[0]
     raise ModelError(
         f"model {candidates[0]} knows the functions of this history ({function_list}), "

@@ -40,9 +40,9 @@ also see all rows that were acknowledged before that row's write began.
         If row A was acknowledged before the write of row B began, a read that sees B must also see A.
         """
         writes = [op for op in operations if op.f == "write" and op.type != FAIL]
-        # A read that sees a row must also see all rows acknowledged before that row's write began. If a row was written
-        # several times, use its first write. That write requires the fewest other rows, so it cannot cause a false
-        # alarm.
+        # Find the first write of each row. A read that sees row B must also see all rows acknowledged before B's write
+        # began. If B was written several times, we don't know which write the read saw. Assuming the first one demands
+        # the least of the read, so it cannot cause a false alarm.
         first_writes: dict[Hashable, Op] = {}
         for op in writes:
             first_writes.setdefault(freeze(op.value), op)
@@ -59,8 +59,9 @@ also see all rows that were acknowledged before that row's write began.
                 return make_invalid_read_anomaly("unexpected", error, read)
             if not new_rows:
                 continue
-            # If the read sees row B, it must also see every row that was acknowledged before B's write began. It is
-            # enough to check the B whose write began last, because that B requires the most rows.
+            # Among the rows that the read saw, find the one whose write began last. The read must also see every row
+            # acknowledged before that write began. The other rows need no separate check, because their writes began
+            # earlier.
             latest = max((first_writes[row] for row in new_rows), key=lambda write: write.invoked)
             if latest.invoked > (read.returned or 0):
                 error = f"holds {text_formatting.format_value(latest.value)}, whose write began only later"

@@ -212,15 +212,10 @@ class EtcdModel(BuiltInModel):
 
 
 class _NarrowedEtcd(EtcdModel):
-    """An etcd model that speeds up the search by rejecting wrong orders of operations early.
+    """An etcd model that speeds up the search by using the revisions that the history's responses report.
 
-    etcd creates each revision only once, so the revisions in a history's responses give two rules:
-
-    - If an acknowledged update created revision 5, then an update with an unknown outcome cannot have created revision
-      5.
-    - If a read shows that x was set to "a" at revision 5, then the update that creates revision 5 must set x to "a".
-
-    To save memory, the model also keeps an old revision's contents only if some request reads that revision.
+    etcd creates each revision only once. So the responses often show which update created a revision, and the search
+    can abandon any order of operations that disagrees.
     """
 
     def __init__(self, model: EtcdModel, operations: Sequence[Op]) -> None:
@@ -242,7 +237,7 @@ class _NarrowedEtcd(EtcdModel):
             self._record_range(op.value, op.result)
         elif has_put or any(result.get("Deleted") for result in results):
             # This transaction changed something, so it created the revision in its response. Record that revision, so
-            # that the search does not try to assign it to a timed-out operation.
+            # that the search does not try to assign it to an indeterminate operation.
             self._acknowledged_revisions.add(op.result.get("Revision") or 0)
         for step, result in zip(steps, results, strict=False):
             self._record_range(step.get("Range") or {}, result)
@@ -258,8 +253,11 @@ class _NarrowedEtcd(EtcdModel):
         after = super().step(state, op)
         if not isinstance(after, EtcdState) or not isinstance(state, EtcdState) or after.revision == state.revision:
             return after
+        # If an acknowledged update created revision 5, then an indeterminate update cannot also have created it.
         if op.type != OK and after.revision in self._acknowledged_revisions:
             return None
+        # If a read shows that x was set to "a" at revision 5, then the update that creates revision 5 must set x to
+        # "a".
         observed_values = self._values_by_mod_revision.get(after.revision)
         if observed_values:
             keys = dict(after.keys)
@@ -270,6 +268,7 @@ class _NarrowedEtcd(EtcdModel):
         return after
 
     def _may_be_read_later(self, revision: int) -> bool:
+        # To save memory, keep an old revision's contents only if some request in the history reads that revision.
         return revision in self._requested_revisions
 
 
@@ -373,11 +372,11 @@ def _is_same_key_value_pair(expected: Mapping[str, Any], recorded: Mapping[str, 
 def to_register_operations(op: Op, model_name: str) -> list[Op] | None:
     """Translates an etcd request into a list with at most one register operation.
 
-    Returns None if `op` is not an etcd request. Raises `HistoryError` if the request is too complex for a register, for
-    example if it has several steps or uses a lease.
+    A register has only one key and no revisions. So a read of a key range or of an old revision gives an empty list,
+    and the conditions of a transaction are ignored.
 
-    A register has no revisions and only one key. So the translation drops a transaction's conditions, and reads of key
-    ranges or old revisions.
+    Returns None if `op` is not an etcd request. Raises `HistoryError` if the request cannot be translated, for example
+    because it has several steps or uses a lease.
     """
     if op.f not in FUNCTIONS:
         return None

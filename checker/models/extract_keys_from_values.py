@@ -48,10 +48,9 @@ def split_keys_from_values(history: History) -> History:
 def _are_pairs_plain_values(lookups: Sequence[Op], updates: Sequence[Op]) -> bool:
     """Returns whether a written list such as ["x", 5] is itself the stored value, and not the key "x" with the value 5.
 
-    The answer is yes if both of these hold:
-
-    - Every list that a read returned was also written.
-    - Some read returned a list that does not start with the requested key, as when read("y") returns ["x", 5].
+    For example, suppose that read("y") returns ["x", 5]. If the list were a key and a value, it would start with "y".
+    So one such read suggests that the store holds whole lists. To confirm that, every non-null result must equal a
+    whole list that was written.
     """
     written = {freeze(op.value) for op in updates}
     responses: set[tuple[Hashable, Any]] = {

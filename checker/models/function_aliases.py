@@ -96,8 +96,7 @@ def _build_expanded_history(operations: Sequence[Op], expansions: Sequence[Seque
                 f"the {op.f} of process {op.process} ran concurrently with others, "
                 "so the order of its parts was not used"
             )
-        # The checker uses an operation's invocation number as its ID. So when one operation is split into several, give
-        # each of them a different number.
+        # Give each part its own invocation position, because the checker identifies operations by that position.
         for index, part in enumerate(parts):
             if ran_alone:
                 expanded.append(_reposition_sub_operation(part, op, start + 2 * index, start + 2 * index + 1))

@@ -1,13 +1,12 @@
 """Works out what the results of updates mean, because clients differ in what they return.
 
 For example, if a counter's add(1) returned 5, then 5 may be the sum before the add or the sum after it.
+`list_result_interpretations` lists the meanings that fit a history. `ResultCheckingModel` then checks the results under
+one meaning, for example by comparing them with the counter's value. If no meaning fits, the verdict says that the
+results were ignored.
 
-In Jepsen's and Splitbrain's histories, an update normally returns null or its own argument, so there is nothing to
-check. The built-in models therefore ignore such results. The fast algorithms depend on the results being ignored.
-
-For other histories, `list_result_interpretations` lists what the results could mean. If they could be sums, for
-example, `ResultCheckingModel` compares each result with the counter's value. If the results make no sense, the verdict
-says that they were ignored.
+Jepsen's and Splitbrain's histories normally need none of this, because their updates return null or their own argument.
+So the built-in models themselves ignore such results, and the fast algorithms rely on that.
 """
 
 from __future__ import annotations
@@ -243,8 +242,8 @@ def list_result_interpretations(raw_history: History, history: History, model: M
     if not functions:
         return [Interpretation(history, model, ignored=ignored)]
     samples, fitting = _select_meanings_per_function(history, model, functions)
-    # Even if the checker cannot make sense of all of an update's results, some results clearly report a refusal, such
-    # as false. Mark those calls as failed, so that they do not count as successes.
+    # For some functions, no meaning fits all the results, so the results will be ignored. But a call that returned
+    # false or "busy" was clearly refused. Mark each such call as failed, so that it does not count as a success.
     unfitting = (samples[f] for f, options in fitting.items() if options == [_IGNORED] and f not in model.meanings)
     refusals = {op.invoked: FAIL for sample in unfitting for op in _find_evident_refusals(sample)}
     if refusals:
@@ -404,11 +403,11 @@ def _build_interpretation(
     """
     choices = [MeaningChoice(f, meaning.name, meaning.clause.format(f=f)) for f, meaning in chosen.items()]
     ignored = []
-    # A call recorded as `ok` may have a result, such as false, which shows that it failed or may have failed.
-    # `outcomes` maps each such call, by `Op.invoked`, to its real type: `fail` or `info`.
+    # A call may be recorded as `ok` although its result, such as false, shows that it failed or may have failed. The
+    # two dicts below map such a call (by its invocation position) to its real type, `fail` or `info`.
     #
-    # `excused` is the same, but leaves out the calls that the model still has to check. For example, the model may have
-    # to confirm that a failed cas really found a different value.
+    # `outcomes` holds all of these calls. `excused` holds only those that need no further check. For example, a cas
+    # that returned false is not in `excused` if the model must confirm that the comparison really failed.
     excused: dict[int, str] = {}
     outcomes: dict[int, str] = {}
     checked_meanings: dict[str, Meaning] = {}
@@ -425,8 +424,9 @@ def _build_interpretation(
                 excused[op.invoked] = INFO
         if any(meaning.needs_check(op) and op.invoked not in excused for op in calls):
             checked_meanings[f] = meaning
-    # Also build a simpler form of the history, which uses the results only to tell which updates took effect. Repeated
-    # calls of this function often produce the same simpler form, so `relaxations` caches it.
+    # Build a simpler history for the fast algorithms. In it, a result such as false marks its update as failed, but no
+    # result is compared with the model's state. Different choices of meanings often give the same simpler history, so
+    # it is cached in `relaxations`.
     signature = frozenset(outcomes.items())
     if signature not in relaxations:
         relaxations[signature] = Interpretation(_replace_operation_outcomes(history, outcomes), model)

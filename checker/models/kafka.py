@@ -209,8 +209,8 @@ class _LogIndex:
         self._witnesses: dict[str, dict[int, dict[Hashable, Op]]] = defaultdict(lambda: defaultdict(dict))
         self.offsets_by_message: dict[_MessageId, set[int]] = defaultdict(set)
         for op, sent, polled, is_committed in transactions:
-            # A send counts only if it committed. A poll counts even if its operation failed or timed out, because
-            # consumers only receive committed messages.
+            # A send counts only if it committed. A poll counts even if its operation failed or is indeterminate,
+            # because consumers only receive committed messages.
             if is_committed:
                 self._add_messages(op, sent)
             self._add_messages(op, polled)
@@ -304,16 +304,15 @@ class _PollIndex:
 
     def __init__(self, transactions: Sequence[_KafkaTransaction], logs: _LogIndex) -> None:
         self.polled: set[_MessageId] = set()
-        # For each key, the last successful poll that first seeks to an offset and then reads to the end of the log. The
-        # check assumes that such a poll covers the whole log, and uses it to detect lost messages.
+        # Maps each key to its last successful full poll. A full poll seeks to a given offset and reads to the end of
+        # the log. The check for lost messages assumes that a full poll returns the whole log.
         self.last_full_polls = {
             stringify_value_ignoring_type(op.key): op
             for op, *_ in transactions
             if _is_seeking_poll(op) and op.type == OK
         }
-        # The messages that are known to have stayed in the log, which helps to decide whether a message was lost. These
-        # are the messages returned by a poll of the whole log, or by any poll that began after the last such poll
-        # began.
+        # The messages that are known to have stayed in the log. A message is in this set if a full poll (a read of the
+        # whole log) returned it. An ordinary poll also counts, if it began later than the key's last full poll began.
         self.survivors: set[_MessageId] = set()
         # Maps each key to a pair: the highest offset that was successfully polled, and the operation that polled it.
         self.highest_offsets: dict[str, tuple[int, Op]] = {}
@@ -453,14 +452,17 @@ def _check_consecutive_messages(
 
 
 def _find_cycles(transactions: Sequence[_KafkaTransaction], meter: BudgetMeter) -> Iterator[KeyAnomaly]:
-    """Checks that the operations have an order in which each message is sent before it is polled.
+    """Checks that the operations can be ordered so that each message is sent before it is polled.
 
-    There are two ways to fail. In G1c, operations form a cycle in which each one polled a message from the next. In
-    G1c-realtime, an operation completed before an operation that it depends on had even begun. A depends on B if A
-    polled a message from B, directly or through a chain of operations.
+    Operation A depends on operation B if A polled a message that B sent, or if a chain of such polls links A to B. Two
+    anomalies are reported:
+
+    - G1c: the dependencies form a cycle. For example, A and B each polled the other's message.
+    - G1c-realtime: A depends on B, but A completed before B began.
     """
-    # An operation cannot take effect before its invocation, or before the operations that it depends on. Compute the
-    # earliest moment that these rules allow. If the operation had already completed by then, report G1c-realtime.
+    # A transaction cannot take effect before the transactions whose messages it polled. So visit the senders first, and
+    # compute the earliest moment at which each transaction can take effect. If a transaction completed before that
+    # moment, report an anomaly (G1c-realtime).
     dependencies = _write_read_dependencies(transactions)
     sorter = TopologicalSorter(dependencies)
     cycle: Sequence[int] = ()
@@ -468,8 +470,9 @@ def _find_cycles(transactions: Sequence[_KafkaTransaction], meter: BudgetMeter) 
         sorter.prepare()
     except CycleError as error:
         cycle = error.args[1][:0:-1]  # The slice reverses the cycle and drops its repeated first node.
-    # Maps each transaction T to (time, cause). Among T and all transactions that T depends on, `cause` is the one that
-    # was invoked last. `time` is that invocation, so T cannot take effect any earlier.
+    # Maps each transaction to (time, cause), where `time` is the earliest moment at which it can take effect. For
+    # example, if A began at 3 but polled a message from B, which began at 5, then A maps to (5, B). If nothing that A
+    # depends on began later than A, then A maps to (3, A).
     earliest: dict[int, tuple[int, int]] = {}
     # Visit each transaction after all transactions that it depends on. The loop never reaches the members of a
     # dependency cycle, or the transactions that depend on those members.
@@ -487,8 +490,8 @@ def _find_cycles(transactions: Sequence[_KafkaTransaction], meter: BudgetMeter) 
                 f"that process {cause.process} began only {text_formatting.format_invocation_time(cause)}"
             )
             yield KeyAnomaly("G1c-realtime", text, [cause, op])
-            # Forget this transaction's dependency on the late operation, now that it has been reported. Otherwise,
-            # transactions that polled this one's messages would inherit the dependency, and could repeat the report.
+            # Avoid reporting the same anomaly twice: from here on, act as if `op` depended on no other transaction.
+            # Otherwise, each transaction that polled a message from `op` could be reported for the same cause.
             earliest[index] = op.invoked, index
         sorter.done(*ready)
     if cycle:

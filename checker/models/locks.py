@@ -177,11 +177,10 @@ earlier tokens.
         return text
 
     def refuses(self, op: Op) -> str:
-        # An `ok` acquire must return an integer token, or false, which many clients use for "refused".
-        #
-        # False is an error in Splitbrain's own histories (`op.workload` is set), because they record a refusal as
-        # `fail`. It is also an error with a user-defined subclass, because the checker interprets false only for
-        # built-in models.
+        # A successful acquire must return an integer token. The result false is also accepted, because many clients use
+        # it to mean "refused". There are two cases in which false is still an error:
+        # - Splitbrain recorded the history (`op.workload` is set). Splitbrain records a refusal as `fail`.
+        # - The user has subclassed this model. The checker reads false as a refusal only for built-in models.
         is_refusal = op.result is False and not op.workload and is_builtin_model(self)
         if op.f == "acquire" and op.type == OK and not is_integer(op.result) and not is_refusal:
             return f"an acquire must return its token, an integer, this is {op.result!r}"

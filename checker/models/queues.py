@@ -28,8 +28,8 @@ class QueueMarker(enum.Enum):
     # If an element is never dequeued, it blocks all elements behind it. The model stores this one marker in place of
     # all those elements, so that the search has fewer states.
     STUCK = "an element that nobody takes"
-    # This marker records a timed-out dequeue from an unordered queue. The dequeue may have removed any one element that
-    # was enqueued earlier, or none.
+    # This marker records an indeterminate dequeue from an unordered queue. The dequeue may have removed any one element
+    # that was enqueued earlier, or none.
     TAKEN = "one of these, or none"
 
 
@@ -37,7 +37,7 @@ class ElementContainer(BuiltInModel):
     """Base class of queues and stacks. The state lists the elements in the order in which they would be removed.
 
     In the code, "put" means enqueue or push, and "take" means dequeue or pop. A take from an empty container returns
-    nil or fails with the error "empty". Other failures are ignored. A take that timed out either removed the next
+    nil or fails with the error "empty". Other failures are ignored. An indeterminate take either removed the next
     element or did nothing.
     """
 
@@ -96,8 +96,8 @@ class ElementContainer(BuiltInModel):
         """
         takes = [op for op in operations if op.f == self.takes and op.type != FAIL]
         if any(op.type == INFO for op in takes):
-            # The speedup relies on knowing which elements are never removed. That is unknown here, because a dequeue or
-            # pop that timed out may have removed any element.
+            # An indeterminate dequeue or pop may have removed any element. So we cannot tell which elements stay in
+            # forever, and the model cannot be simplified.
             return self
         model = copy.copy(self)
         model.taken_elements = frozenset(freeze(op.result) for op in takes)
@@ -142,15 +142,16 @@ class DrainableQueue(ElementContainer):
     takes = "dequeue"
 
     def unfolded(self, op: Op, operations: Sequence[Op]) -> Sequence[Op] | None:
-        """Splits a drain into one dequeue per returned element, and a final dequeue that finds the queue empty.
+        """Splits a drain, which removes all elements from the queue, into single dequeues.
 
-        A drain that timed out may have removed any number of elements. So it becomes one timed-out dequeue for every
-        element that was ever in the queue.
+        For example, a drain that returned [1, 2] becomes three dequeues, which return 1, 2 and "empty".
         """
         if op.f != "drain":
             return None
         dequeue = msgspec.structs.replace(op, f=self.takes, value=None)
         if op.type == INFO:
+            # An indeterminate drain may have removed any number of elements. So create one indeterminate dequeue for
+            # every element that may ever have been in the queue.
             enqueue_count = sum(1 for other in operations if other.f == self.puts and other.type != FAIL)
             return [dequeue] * (enqueue_count + len(self.init))
         if op.result in _EXHAUSTED:
@@ -200,15 +201,16 @@ class UnorderedQueue(DrainableQueue):
     """A queue whose dequeue may return any element. On an empty queue, dequeue returns nil or fails with the error \
 "empty".
 
-    A dequeue with an unknown outcome may have removed any one element, or none. The model does not guess which, and
-    only adds a `TAKEN` marker to its state. If the queue is later found empty, each marker can account for one older
-    element.
+    A dequeue with an unknown outcome may have removed any one element, or none. The model does not guess which. It
+    keeps all elements, and adds a `TAKEN` marker to its state. For example, after enqueue(1) and such a dequeue, the
+    state is (1, TAKEN). The next dequeue may then either return 1 or find the queue empty.
     """
 
     name = "unordered-queue"
-    # True if every dequeue in the history has a known outcome. The model then always knows exactly what the queue
-    # holds. A dequeue that finds the queue empty tells the model nothing new, so the search can treat it as a read,
-    # which is faster. The method `narrowed` sets this flag.
+    # True if the history has no indeterminate dequeue. The method `narrowed` sets this flag.
+    #
+    # If the flag is true, a dequeue that finds the queue empty never changes the model's state. The search can then
+    # treat that dequeue as a read, which is faster.
     all_dequeues_completed = False
 
     def parse_initial_value(self, init: Any) -> State | None:
@@ -229,9 +231,9 @@ class UnorderedQueue(DrainableQueue):
         element = freeze(op.result)
         if element not in state:
             return None
-        # If the element is in the queue several times, remove the newest copy. This cannot cause a false alarm. The
-        # older copies are easier to account for later, because more of the indeterminate dequeues came after them and
-        # may have taken them.
+        # If the queue holds several copies of the element, remove the newest copy. This choice cannot cause a false
+        # alarm. Any indeterminate dequeue that could have taken the newest copy could also have taken an older one. So
+        # keeping the older copies leaves the most possibilities open.
         index = len(state) - 1 - state[::-1].index(element)
         return _canonical_state(state[:index] + state[index + 1 :])
 
@@ -260,11 +262,11 @@ class UnorderedQueue(DrainableQueue):
 def _canonical_state(state: tuple[Hashable, ...]) -> tuple[Hashable, ...]:
     """Normalizes the state of an unordered queue, so that equivalent states compare equal.
 
-    The state lists the elements, with a `TAKEN` marker for each indeterminate dequeue. The order of the elements
-    between two markers does not matter, so they are sorted.
+    The state lists elements and `TAKEN` markers, oldest first. A marker stands for an indeterminate dequeue, which may
+    have removed one of the elements listed before it.
 
-    Each marker can account for one element to its left, so surplus markers are dropped. For example, (2, 1, TAKEN,
-    TAKEN, TAKEN) becomes (1, 2, TAKEN, TAKEN).
+    For example, (2, 1, TAKEN, TAKEN, TAKEN) becomes (1, 2, TAKEN, TAKEN). Adjacent elements are sorted, because their
+    order does not matter. The third marker is dropped, because there are only two elements to remove.
     """
     items: list[Hashable] = []
     group: list[Hashable] = []
@@ -281,10 +283,10 @@ def _canonical_state(state: tuple[Hashable, ...]) -> tuple[Hashable, ...]:
 
 
 def _may_be_empty(state: Sequence[Hashable]) -> bool:
-    """Returns whether timed-out dequeues may have removed all elements from the queue.
+    """Returns whether indeterminate dequeues may have removed all elements from the queue.
 
-    Each timed-out dequeue appears in `state` as a `TAKEN` marker, and may have removed one element listed to its left.
-    For example, (1, TAKEN) may be empty, but (TAKEN, 1) cannot be.
+    Each indeterminate dequeue appears in `state` as a `TAKEN` marker, and may have removed one element listed to its
+    left. For example, (1, TAKEN) may be empty, but (TAKEN, 1) cannot be.
     """
     free_markers = 0
     for item in reversed(state):

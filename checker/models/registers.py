@@ -46,7 +46,7 @@ class Register(BuiltInModel):
     def effect(self, op: Op) -> Effect | None:
         """Returns the value that the operation requires the register to hold, and the value that it leaves there.
 
-        Returns None if the operation reveals nothing, like a read that timed out, or if it is impossible.
+        Returns None if the operation reveals nothing, like an indeterminate read, or if it is impossible.
         """
         if op.f in {"read", "get"}:
             if op.type != OK:
@@ -85,8 +85,9 @@ class Register(BuiltInModel):
         is_mismatch = is_failed & is_cas & (error_tags >= 0) & (error_tags == mismatch_code)
         expected = np.where(is_cas, first_of_pair[columns.value], columns.result)
         actual = np.where(is_mismatch, second_of_pair[columns.error], expected)
-        # A cas that failed although it found the expected value is always illegal. The arrays that this method returns
-        # cannot express that. So return None, which makes the checker do without the arrays.
+        # A cas is illegal if it reports a mismatch although it found the expected value. An `Assignment` cannot
+        # describe an operation that is illegal in every state. So return None for such a history, and the checker will
+        # use the model's slower methods.
         is_contradictory = is_mismatch & (actual == expected)
         if is_contradictory.any() or not (is_read | is_write | is_delete | is_cas).all():
             return None

@@ -74,8 +74,8 @@ class ElementSet(_SetModel):
         """
         result = _boolean_result(op)
         element = freeze(op.value)
-        # The checker handles each element of the set separately, so only `element` can differ from the initial set.
-        # That leaves two possible states: the initial set with `element`, and the initial set without it.
+        # The checker checks the operations on each element separately. While it checks `element`, no other element is
+        # added or removed. So the set has only two possible states: with `element` and without it.
         present = self.init | {element}
         absent = self.init - {element}
         if op.f == "contains":
@@ -124,9 +124,9 @@ class GrowOnlySet(_SetModel):
 
     name = "grow-only-set"
     functions = frozenset({"add", "read"})
-    # The elements that at least one read returned. The method `narrowed` sets this to speed up the search. If no read
-    # returned 7, then every read is illegal once 7 is in the set. So the model can stop tracking the set's contents
-    # after add(7).
+    # All elements that any read in the history returned, or None until the method `narrowed` collects them. They speed
+    # up the search. For example, if no read returned 7, then no read can come after add(7). So the model need not track
+    # the set's contents after add(7).
     observed_elements: frozenset[Hashable] | None = None
 
     def step(self, state: State, op: Op) -> State | None:
@@ -157,8 +157,8 @@ class GrowOnlySet(_SetModel):
     def narrowed(self, operations: Sequence[Op]) -> Model:
         """Returns an equivalent model with fewer states, which speeds up the search.
 
-        For example, suppose that no read returned 7. Once 7 is in the set, every read is illegal, whatever else the set
-        holds. Elements are never removed, so all sets that contain 7 behave alike and can share one state.
+        For example, suppose that no read in the history returned 7. Then no read matches a set that contains 7. Adding
+        more elements cannot change that. So the model merges all sets that contain 7 into one state.
         """
         reads = (op for op in operations if op.f == "read" and op.type == OK)
         model = copy.copy(self)
@@ -177,10 +177,10 @@ def get_elements_returned_by_read(op: Op) -> tuple[Hashable, ...]:
 
 
 class _ElementTimeline(NamedTuple):
-    """The operations that show whether one element of a set was lost.
+    """The add and the reads that decide whether one element of a set was lost.
 
-    The check compares the last read that contains the element with the last read that lacks it. Reads are ordered by
-    when they were invoked, not by when they completed.
+    An element is lost if it was known to be in the set, a later read lacks it, and it never reappears. The "last" read
+    below is the one that was invoked last, not the one that completed last.
     """
 
     add: Op

@@ -110,13 +110,13 @@ class ObservedPrefixModel(BuiltInModel):
 
 
 class _NarrowedStrings(ObservedPrefixModel, KeyValueStrings):
-    """A string model that speeds up the search by treating strings that no get or cas can match as one state.
+    """A string model that speeds up the search by merging states that make no difference to the history.
 
-    For example, suppose that the only get returned "ab". No appends can turn "b" or "ba" into "ab", so both count as
-    the same state.
+    For example, suppose that the history has no cas, and its only get returned "ab". The string "a" matters, because an
+    append can turn it into "ab". The strings "b" and "ba" can never become "ab", so they are merged into one state.
 
-    This is safe because such strings all behave alike. While the key holds one of them, every get and cas is illegal.
-    Only a put or a delete ends that, and both discard the old string.
+    Merging them is safe, because no get or cas can match either string, whatever is appended. A put or a delete
+    discards the old string, so it has the same effect on both.
     """
 
     def __init__(self, model: KeyValueStrings, sorted_observations: Sequence[str]) -> None:

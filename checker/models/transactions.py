@@ -55,8 +55,9 @@ class DependencyGraphModel(BuiltInModel):
         to the same key twice.
         """
         if type(self).judge is not DependencyGraphModel.judge:
-            # A subclass that overrides `judge`, such as `Monotonic`, converts the recorded operations to transactions
-            # itself. So do not require them to look like transactions already.
+            # This subclass overrides `judge`, the method that runs the check, and converts the history to transactions
+            # there. (`Monotonic` is an example.) So its input need not look like transactions, and the test below does
+            # not apply.
             return True
         versions = set()
         for op in islice(history, _SAMPLE_SIZE):

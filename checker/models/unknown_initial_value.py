@@ -165,8 +165,8 @@ class UnknownInitModel(Model):
     def effect(self, op: Op) -> Effect | None:
         """Returns the `Effect` of an update that ignores the old value, such as a plain write. Otherwise returns None.
 
-        Other operations cannot be described by an `Effect`, which allows only one required state. For example, a read
-        of 7 is legal in two states: when the value is 7, and when the value is still unknown.
+        An `Effect` says "this operation needs state X and leaves state Y". In this model, a read of 7 does not fit that
+        form, because it is legal in two states: "the value is 7" and "the initial value is not known yet".
         """
         if self._infer_state is not None:
             return None

@@ -74,7 +74,7 @@ class Meaning:
     The base class itself ignores the results.
     """
 
-    # The name for the option `--meaning`. For example, `--meaning add=old` selects the class whose name is "old".
+    # The user selects a meaning by this name. For example, `--meaning add=old` says that an add returns the old value.
     name = "ignored"
     # This text completes the sentence "The history is valid if ...".
     clause = "the results of {f} are ignored"
@@ -90,9 +90,10 @@ class Meaning:
         return False
 
     def can_interpret_results(self, sample: ResultSample) -> bool:
-        """Returns whether this class's assumption about the results is possible, so that `--meaning` may select it.
+        """Returns whether the recorded results could have this meaning at all.
 
-        The method `fits` is stricter. It is used for guessing, so it also requires the assumption to be likely.
+        This test applies when the user chooses a meaning with `--meaning`. When the checker has to guess, it uses the
+        stricter method `fits`, which asks whether the meaning is likely.
         """
         return True
 
@@ -131,8 +132,8 @@ class OpaqueStatus(Meaning):
         if not all(map(is_integer, results)):
             return False
         if sample.has_null_result and sample.calls[0].f != "append":
-            # The numbers could be status codes, but then no result would be null. With a mix of numbers and nulls, the
-            # writes more likely return the previous value, or null if the key did not exist.
+            # Some updates returned integers and others returned null. So the integers are probably not status codes,
+            # which every call would return. More likely, each write returns the previous value, or null for a new key.
             return False
         calls = [op for op in sample.calls if op.result is not None]
         are_bytes_written = all(isinstance(op.value, str) and op.result == len(op.value.encode()) for op in calls)
@@ -202,8 +203,9 @@ class HttpStatus(Meaning):
         if not USUAL_STATUSES.issuperset(codes) or all(http_status_to_outcome(code) == OK for code in codes):
             return False
         if sample.calls[0].f in {"cas", "acquire", "release"} and StrictCondition().fits(sample):
-            # If a cas or a lock operation returns statuses such as 200 and 412, leave them to `StrictCondition`. That
-            # class checks more: a call may be rejected only if its condition was really false.
+            # A cas or a lock operation that returns statuses such as 200 and 412 is better handled by
+            # `StrictCondition`. Unlike this class, it also checks that the condition of each rejected call was really
+            # false.
             return False
         return self.can_interpret_results(sample)
 
@@ -318,8 +320,8 @@ class DeleteSuccess(Success):
 class AddSuccess(Success):
     """Assumes that an add to a set failed if it returned false.
 
-    Usually, false means "already present" instead. But an element cannot be present if nobody added it. So boolean
-    results suggest this class only if an add returned false for an element that no other call added.
+    The usual meaning of false is "already present". But suppose that add(7) returned false, and no other call added 7.
+    Then 7 cannot have been present. For boolean results, the checker guesses "failed" only if it finds such an add.
     """
 
     is_fallback = True
@@ -348,8 +350,8 @@ class StrictCondition(Success):
     def fits(self, sample: ResultSample) -> bool:
         results = sample.results
         if all(map(is_integer, results)) and sample.has_null_result:
-            # Results of 1 and 0 could mean success and failure. But some results here are null, so the numbers are more
-            # likely stored values, with null for a missing key.
+            # Some calls returned integers and others returned null. So the integers are probably not success flags such
+            # as 1 and 0. More likely they are stored values, and null means that the key was missing.
             return False
         if all(map(_is_zero, results)) and not _is_cas_with_only_zeros(sample):
             return False  # If every call returned 0, then 0 probably means success, as with an exit code.
@@ -486,9 +488,9 @@ class TokenOrFalse(StrictCondition):
         return OK
 
     def step(self, model: Model, state: State, op: Op) -> State | None:
-        # A refusal is legal only if the acquire could not have succeeded, so ask the lock model whether it could. Hide
-        # the result false from the model, which expects a fencing token and could reject the acquire for that reason
-        # alone.
+        # A refusal is legal only if the acquire could not have succeeded, so ask the lock model whether it could. Pass
+        # the acquire as an indeterminate call without a result. Otherwise the model would take `false` for a fencing
+        # token, and might reject the acquire even though the lock is free.
         return super().step(model, state, msgspec.structs.replace(op, type=INFO, result=None))
 
 
@@ -585,8 +587,8 @@ class _ObservedValue(Meaning):
             return False
         if str not in self._types:
             return True
-        # An append may return the whole new string, or just a status such as "OK". The new string would end with the
-        # appended text. So require at least one result to end with text that was appended.
+        # An append may return the whole new string, or just a status such as "OK". A whole string would end with the
+        # appended text. So assume whole strings only if some result ends with text that was appended.
         suffixes = tuple({op.value for op in sample.calls if op.value})
         return any(result.endswith(suffixes) for result in results)
 

@@ -243,8 +243,11 @@ class _StepGuard:
     def _check_declarations(self, state: State, op: Op, after: State | None) -> None:
         """Raises `ModelError` if one of the model's optional speed hints disagrees with what `step` just returned.
 
-        The hints are `readonly` (the state never changes), `blind` (the new state does not depend on the old one) and
-        `effect` (the required and the new state). The search trusts them, so a wrong one could cause a wrong verdict.
+        The search trusts these hints, so a wrong hint could cause a wrong verdict:
+
+        - `readonly` claims that the operation never changes the state.
+        - `blind` claims that the new state does not depend on the old state.
+        - `effect` claims that the operation needs one particular state, or leaves one, or both.
         """
         model = self._model
         model_class = type(model)

@@ -193,14 +193,15 @@ class ParsedPayload(NamedTuple):
 
 
 class VersionLayout:
-    """Parses the versions and conditions of operations, after working out which fields the history uses for them.
+    """Finds the fields in which a history records versions and conditions, and parses them for each operation.
 
-    Two options settle cases that are ambiguous:
+    The fields alone do not always show what a version means, so the caller chooses:
 
-    - `versions_are_new`: the version recorded with a write is the one that the write created. By default, it is the
-      version that the client expected to replace. A CSV row can mean either, because it holds request and response.
-    - `reads_have_store_revision`: a read reports the revision of the whole store, as etcd's response header does. By
-      default, a read reports the revision of its key.
+    - `versions_are_new`: if true, the version recorded with a write is the one that the write created. If false, it is
+      the one that the client expected to replace. (A CSV row does not show which, because it mixes request and
+      response.)
+    - `reads_have_store_revision`: if true, a read reports the revision of the whole store, as etcd's response header
+      does. If false, a read reports the revision of its key.
     """
 
     def __init__(
@@ -237,10 +238,11 @@ class VersionLayout:
         self._classify_results(operations)
 
     def _classify_results(self, operations: Sequence[Op]) -> None:
-        """Works out what it means when updates return a bare result such as 3, with no field name to explain it.
+        """Guesses what the updates' unlabeled results mean, and sets the `_results_are_*` flags.
 
-        The results may be versions, counts of changed rows, HTTP statuses or stored values. For example, they are taken
-        for versions if the same numbers occur as versions elsewhere in the history.
+        If a put returns just 3, that could be a version, a count of changed rows or a stored value. Other numbers could
+        be HTTP statuses. For example, the guess is "versions" if the same numbers appear as versions elsewhere in the
+        history.
         """
         results = {
             _normalize_version(result) for result in map(self.get_informative_result, operations) if result is not None

@@ -187,8 +187,9 @@ number.
     def interpretations(self, history: History) -> list[Interpretation]:
         """Lists the possible assumptions about how this history's store handles versions, the strictest first.
 
-        For example, versions may have to grow by exactly 1, or just have to grow. A conditional write may fail only on
-        a version mismatch, or also because of a race.
+        For example, a strict assumption is that each write increases the version by exactly 1. A lenient one allows any
+        increase. Likewise, a strict assumption is that the store rejects a write only if its condition is false. A
+        lenient one also lets the store reject a write that raced with another update.
 
         Raises `ModelError` if a choice made with `--meaning` does not fit the history.
         """
@@ -257,14 +258,14 @@ number.
         if "written-version" in self.meanings:
             names = [self.meanings["written-version"]]
         elif any(call.version is not None for call in calls):
-            # A version in a write request could be the old one or the new one. Here the responses report the new
-            # versions, so the requests must hold the old ones, which the clients expected to replace.
+            # Some write has a version in its response as well as in its request. The response reports the version that
+            # the write created. So the request must hold the version that the client expected to replace.
             names = ["expected"]
         else:
             names = ["expected", "new"]
-        # In a CSV file, one row holds both the request and the response. So a write's version could equally well be the
-        # old one or the new one. But if some write was rejected, prefer the old one, because a rejected write creates
-        # no new version.
+        # Decide whether "expected version" and "new version" are equally good guesses. They usually are if the version
+        # has its own field, as in a CSV row, which mixes request and response. But a rejected write creates no new
+        # version, so the version recorded with it must be the expected one.
         are_equally_likely = not layout.has_inline_versions and all(call.outcome not in _REFUSALS for call in calls)
         for name in names:
             choice = _make_meaning_choice("written-version", name)._replace(
@@ -397,7 +398,7 @@ number.
             yield chosen or "contended", [_as_plain_failure(op) if op.invoked in excused else op for op in operations]
 
     def _canonical_call(self, op: Op) -> VersionedCall:
-        """Parses the operation. If it is a timed-out write whose value nobody read, that value becomes a placeholder.
+        """Parses the operation. If nobody read the value of an indeterminate write, the value becomes a placeholder.
 
         The exact value of such a write cannot matter. With the placeholder these writes look alike, so the search does
         not have to try each of them separately.
@@ -414,7 +415,7 @@ number.
     def signature(self, op: Op) -> Hashable:
         """Returns a hashable summary of everything about an operation that matters to this model.
 
-        Two timed-out writes with the same summary are interchangeable.
+        Two indeterminate writes with the same summary are interchangeable.
         """
         return op.f, op.key, self._canonical_call(op)
 
@@ -457,10 +458,10 @@ number.
         return self._step_write(entry, call)
 
     def _step_refusal(self, entry: VersionedEntry, op: Op, call: VersionedCall) -> VersionedEntry | None:
-        """Applies a conditional request that the store rejected, such as "put if the version is 3".
+        """Checks that the store had a reason to reject a conditional request, such as "put if the version is 3".
 
-        Returns the key's next state. Returns None if all of the request's conditions certainly held, because the store
-        then had no reason to reject it.
+        Returns None if all conditions certainly held, which makes the rejection illegal. Otherwise returns the key's
+        state, which may now include what the rejection revealed about the version.
         """
         refuting = [self._assume_condition(entry, op.key, condition, holds=False) for condition in call.conditions]
         possible = [state for state in refuting if state is not None]
@@ -610,7 +611,7 @@ number.
     def _may_reveal_hidden_version(self, op: Op, call: VersionedCall) -> bool:
         """Returns whether a read or a rejected write may tell the model a version that it does not know yet.
 
-        For example, the version after a timed-out write may be unknown until a read returns it. Such a read is not
+        For example, the version after an indeterminate write may be unknown until a read returns it. Such a read is not
         read-only for the model, because the model records the version in its state.
         """
         if self.init.value in {SpecialValue.ANYTHING, SpecialValue.ANY_VALUE} or isinstance(

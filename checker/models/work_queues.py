@@ -137,11 +137,8 @@ def _find_reordering(
 ) -> Iterator[KeyAnomaly]:
     """Yields an anomaly for the first element that was delivered out of FIFO order.
 
-    The order is violated if A was enqueued before B, but B was delivered before A. Comparing such pairs is enough (see
-    `checker/fast/queues.py`).
-
-    An element can seem skipped because the queue sent it to a client that had stopped waiting. So one skipped element
-    is tolerated for each receive that returned nil or has an unknown outcome.
+    It looks for two elements A and B, where A was enqueued before B, but B was delivered before A.
+    Checking such pairs is enough (see `checker/fast/queues.py`).
     """
 
     def enqueue_of(receive: Op) -> Op:
@@ -149,8 +146,9 @@ def _find_reordering(
 
     first_deliveries = sorted((receives[0] for receives in deliveries.values()), key=lambda op: enqueue_of(op).invoked)
     enqueue_starts = [enqueue_of(op).invoked for op in first_deliveries]
-    # `first_deliveries` is sorted by when each element's enqueue began. earliest_from[i] is the delivery in
-    # first_deliveries[i:] that completed first. So one lookup shows whether an element was overtaken by a newer one.
+    # For each element, the loop below asks whether any newer element was delivered before it. `first_deliveries` is
+    # sorted by enqueue time, so the newer elements form a suffix of that list. Precompute earliest_from[i], the
+    # delivery in first_deliveries[i:] that completed first. Only that delivery needs to be checked.
     earliest_from = list(accumulate(reversed(first_deliveries), _first_to_complete))[::-1]
     overtaken = []
     for element, enqueue in enqueues.items():
@@ -163,6 +161,9 @@ def _find_reordering(
         overtaker = earliest_from[later_index]
         if _end_position(overtaker) < min((op.invoked for op in receives), default=NEVER):
             overtaken.append((_end_position(overtaker), enqueue, overtaker))
+    # A skipped element is not always a violation. The queue may have sent it to a client that had stopped waiting. That
+    # client would record a receive with a nil result or an unknown outcome. So each such receive can explain one
+    # skipped element.
     for excuses_used, (end, enqueue, overtaker) in enumerate(sorted(overtaken, key=itemgetter(0))):
         if bisect_left(empty_receive_starts, end) <= excuses_used:
             message = (

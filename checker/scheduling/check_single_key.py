@@ -168,8 +168,7 @@ def describe_most_concurrent_window(operations: Sequence[Op], position: int) -> 
     if not len(window_starts):
         return ""
 
-    # The history was cut at the moments when no operation is running. Ignore everything from the first cut after the
-    # event `position` onwards. `stop` is the index of the first ignored operation.
+    # Ignore the windows that start after the event `position`. `stop` is the index of their first operation.
     stop = len(starts)
     later_window_starts = np.flatnonzero(opens_window & (starts > position))
     if len(later_window_starts):

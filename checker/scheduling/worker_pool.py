@@ -90,11 +90,10 @@ def can_fork() -> bool:
 
 
 def can_use_workers(model: Model, *, requested: bool) -> bool:
-    """Returns whether worker processes can be used.
+    """Returns whether worker processes can be used. `requested` says whether the user explicitly asked for them.
 
-    If forking is not possible, the user must have asked for workers explicitly (`requested`). The reason is that each
-    worker then imports the main script again. A script without an `if __name__ == "__main__"` guard would do all its
-    work twice.
+    Where fork is unavailable, workers are used only on request, because each worker has to import the main script
+    again. A script without an `if __name__ == "__main__"` guard would then do all its work twice.
     """
     if multiprocessing.current_process().daemon:
         return False  # This process is a worker itself, and daemonic processes may not have children.

@@ -104,8 +104,8 @@ def _build_batch(model: Model, objects: Sequence[SelectedOperations]) -> tuple[P
     produces = np.where(arrays.produces == NONE, NONE, state_offsets + arrays.produces)
     requires = np.concatenate([np.full(len(objects), NONE), requires])
     produces = np.concatenate([all_objects * arrays.state_count + arrays.initial_state, produces])
-    # Start with a dummy value that no operation reads. The dummy does not matter, because each register's part of the
-    # batch begins with an extra write of that register's initial value.
+    # The joined history needs an initial value, so pass one that no operation uses. Any value would do, because each
+    # register's operations are preceded by an added write of its real initial value.
     initial_state, state_count = renumber_states(requires, produces, len(objects) * arrays.state_count)
 
     # Reserve two extra events at the start of each register's history. They are the invocation and the return of an

@@ -9,7 +9,7 @@ An operation is *open* from its invocation until its return. While it is open, i
 its *slot*. A set of open operations is stored as a bit mask, in which bit i stands for the operation in slot i. To
 iterate over a mask, the loops take its lowest set bit, and then clear that bit with `mask &= mask - 1`.
 
-Indeterminate operations never return, so they get no slot. Identical ones, such as several timed-out write(1), form a
+Indeterminate operations never return, so they get no slot. Identical ones, such as several calls of write(1), form a
 *group* and are only counted.
 """
 
@@ -46,7 +46,7 @@ MISSING_TRANSITION = 3
 PAUSED = 4  # The sweep paused so that the caller can check the budget.
 OUT_OF_SLOTS = 5  # More than SLOT_COUNT operations are open.
 OUT_OF_ROWS = 6  # The array of search states is full.
-# There are too many different indeterminate operations to track. Each distinct one, such as a timed-out write(7), needs
+# There are too many different indeterminate operations to track. Each distinct one, such as write(7), needs
 # a column in the array `SweepMemory.moves`.
 OUT_OF_GROUPS = 7
 # The search tried to linearize more than MAX_COUNTER identical indeterminate operations, and cannot count that many.
@@ -55,8 +55,8 @@ COUNTER_OVERFLOW = 8
 # Row indices of the array `SweepInput.by_class`. The array has one column per class, which is a set of identical
 # operations such as all write(3).
 OPEN_UPDATES = 0  # For each distinct update, such as write(3): a bit mask of the calls that are still running.
-# For each distinct operation, such as write(3): the column of `SweepMemory.moves` that describes its indeterminate
-# calls, or NONE if there is no such column.
+# Identical indeterminate calls, such as several write(3), share one column of the array `SweepMemory.moves`. This row
+# holds the index of that column, or NONE if the class has no such column.
 GROUP_MOVE = 1
 BY_CLASS_ROWS = 2
 
@@ -69,32 +69,30 @@ DONE = 1  # A bit mask of the operations that have not returned yet, but that th
 # just before write(2) and been overwritten at once. So write(1) is "hideable": the search can later count it as done
 # without changing the register's value.
 HIDEABLE = 2
-# A flag that is set if nothing has read the value of the last linearized update. It is only set for plain writes and
-# for indeterminate updates.
+# 1 if nothing has read the value that the last linearized update left. The search then avoids overwriting that value
+# right away. The flag is set only after an unconditional write or an indeterminate update.
 UNOBSERVED = 3
 NEXT = 4  # The index of the next row in a linked list of rows.
-# The remaining columns hold counters, one per distinct indeterminate operation, such as a timed-out write(1). Each
+# The remaining columns hold counters, one per distinct indeterminate operation, such as write(1). Each
 # counter says how many such calls the search state has linearized.
 USED = 5
-# These are second names for two columns of `SweepMemory.rows`, which are reused to save memory. While the search
-# discards states, column _IS_DOMINATED marks the redundant ones. Column _TOTAL_USED counts the indeterminate operations
-# that a state has linearized.
-_IS_DOMINATED = UNOBSERVED
-_TOTAL_USED = NEXT
+# To save memory, two columns of `SweepMemory.rows` get a second use while the search prunes its search states.
+_IS_DOMINATED = UNOBSERVED  # 1 if the search state is redundant and will be removed.
+_TOTAL_USED = NEXT  # The number of indeterminate operations that the search state has linearized.
 
-# The array `SweepMemory.moves` describes the operations that could be linearized next. It has one column per operation
-# and one row per property. The constants below are the row indices.
+# Row indices of the array `SweepMemory.moves`, which describes the operations that could be linearized next.
 #
-# The first `SLOT_COUNT` columns are for running operations. Each further column is for a group of identical
-# indeterminate operations. A variable named `move` holds a column index.
+# Each running operation has one of the first SLOT_COUNT columns. Indeterminate operations use the remaining columns,
+# and identical ones share a column. A variable named `move` holds a column index.
 CLASS = 0  # An ID that identical operations share, such as all calls of write(3). It is NONE in an unused column.
 RETURN = 1  # The position of an open operation's return.
 # For each update, a bit mask of the identical running updates that must be linearized before it. For example, the order
 # of two concurrent calls of write(1) does not matter. So the search tries only the order in which they return.
 GOES_AFTER = 2
 KIND = 3  # For indeterminate operations: whether they are plain writes or other updates, as an `OpKind`.
-# For a group of identical indeterminate calls, such as timed-out calls of write(1): how many have been invoked so far.
-# Once every search state has linearized one of the calls, that call is subtracted.
+# The number of identical indeterminate calls, such as write(1), that the search is tracking in this column. It goes up
+# when such a call is invoked. It goes down when all candidate orders include a call, because the search can then forget
+# that call.
 AVAILABLE = 4
 MOVE_ROWS = 5
 
@@ -102,8 +100,9 @@ NO_MOVE = -1
 
 # Row indices of the array `SweepMemory.states`, which is used only for registers and similar models.
 #
-# The array tracks which operations expect each register value. For example, a read of 1 expects the value 1. There is
-# one column per value, and one last column for all values that no operation expects any more.
+# The array answers the question "which operations need the register to hold this value?" For example, a read of 1 needs
+# the value 1. The three rows cover running, indeterminate and future operations. Each value has a column, and an extra
+# last column stands for all values that are no longer needed.
 REQUIRED_BY_OPEN = 0  # A bit mask of the running operations that expect the register to hold a given value.
 # How many of the indeterminate operations invoked so far expect a given value. For example, cas(1, 2) expects 1.
 REQUIRED_BY_INFO = 1
@@ -136,8 +135,8 @@ STEPS = 16  # The steps taken in this call of `run_breadth_first_search_loop`.
 OPEN = 17
 READERS = 18
 BLIND_WRITES = 19
-# The entry at this index is a bit mask of the running operations that are always legal, such as plain writes. It is
-# used only for registers and similar models.
+# `scalars[UNCONDITIONAL]` is a bit mask of the running operations that succeed whatever value the register holds, such
+# as plain writes. It is used only for registers and similar models.
 UNCONDITIONAL = 20
 # Indices into `SweepMemory.scalars` that tell the caller which state transition the model must compute.
 MISSING_STATE = 21
@@ -149,12 +148,12 @@ NOT_STARTED = 0
 _EXTENDING = 1
 _PRUNING = 2
 
-# `SweepMemory.hash_tables` holds two hash tables that detect duplicate search states. The first two constants below
-# select a table. Each entry holds the index of a search state, and the value of the counter GENERATION when the entry
-# was added. Entries with an older value count as empty.
+# The search detects duplicate rows with the two hash tables in `SweepMemory.hash_tables`. These are their indices.
 _REACHED_TABLE = 0
 _QUEUE_TABLE = 1
 HASH_TABLE_COUNT = 2
+# A hash table entry holds a row index in its low bits, and the current value of `scalars[GENERATION]` in its high bits.
+# Entries from older generations count as empty, so incrementing GENERATION clears the tables.
 _ROW_BITS = 32
 _ROW_MASK = (1 << _ROW_BITS) - 1
 
@@ -177,12 +176,12 @@ _MAX_COMPARISONS = 64
 class SweepMemory(NamedTuple):
     """Holds the working arrays of the compiled search. The constants above describe their layout.
 
-    Each row of `rows` is one search state, which is one way to linearize the operations so far. The array has three
-    regions:
+    Each row of `rows` is a search state: one way to order the operations so far. When an operation returns, the search
+    must extend each order until it includes that operation. `rows` has three regions for this:
 
-    - From row 0: the search states before the current return event. The code calls these the frontier.
-    - From row CAPACITY: the search states after that return.
-    - From row 2 * CAPACITY: a queue of search states that have yet to linearize the returning operation.
+    - From row 0: the orders from before the return. The code calls these the frontier.
+    - From row CAPACITY: the finished orders, which include the operation.
+    - From row 2 * CAPACITY: a queue of unfinished orders, which still lack the operation.
 
     `hash_tables` indexes the last two regions.
     """
@@ -351,7 +350,7 @@ def _release_slot(inputs: SweepInput, memory: SweepMemory, index: int) -> None:
 def _process_info_op(inputs: SweepInput, memory: SweepMemory, index: int) -> int:
     """Processes the invocation of an indeterminate operation, which the search may linearize at any later point.
 
-    Identical indeterminate operations, such as several timed-out write(1), are interchangeable. So the search does not
+    Identical indeterminate operations, such as several calls of write(1), are interchangeable. So the search does not
     give each a bit in its masks, as it does for other operations. It keeps one count for the whole group.
     """
     moves, requires = memory.moves, memory.steps.requires
@@ -474,9 +473,9 @@ def _start_closure(memory: SweepMemory, target: int) -> bool:
         if not done & bit:
             if not _enqueue_path(memory, state, done, hideable, 0, row, NO_MOVE):
                 return False
-            # If `target` is a write, it may also have taken effect earlier and been overwritten at once. The mask
-            # `hideable` says whether that is possible. If so, also record a search state that counts the write as done,
-            # without changing the register's value.
+            # There may be a second way to linearize the returning operation. Suppose that it is write(1), and that this
+            # order already includes a concurrent write(2). Then write(1) can go just before write(2), which leaves the
+            # current value unchanged. The mask `hideable` marks such writes. For them, record this second order too.
             if not hideable & bit:
                 continue
         if not _record_reached_configuration(memory, state, done | bit, hideable, bit, row, NO_MOVE):
@@ -560,12 +559,12 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
         is_blind = scalars[BLIND_WRITES] & bit != 0
         is_unobserved = is_blind
     # Identical updates can usually swap places, so try them in only one order. For example, if calls A and B are both
-    # write(1) and A returns first, then B waits until A is linearized. A call that timed out never returns, so it goes
+    # write(1) and A returns first, then B waits until A is linearized. An indeterminate call never returns, so it goes
     # last.
     must_go_first = moves[GOES_AFTER, move] & ~done
-    # Identical updates are normally tried in only one order. But suppose that the update due to go first may already
-    # have happened and been overwritten, and that this update cannot have. The two are then not interchangeable, so
-    # this update need not wait.
+    # There is one exception to the fixed order of identical updates. Suppose that A and B are both write(1), and that B
+    # would have to wait for A. If A can be placed just before an earlier write that overwrites it (A is "hideable"),
+    # but B cannot, then the two are not interchangeable. So B need not wait.
     if not hideable & bit:
         must_go_first &= ~hideable
     if must_go_first:
@@ -580,16 +579,15 @@ def _try_move(memory: SweepMemory, row: int, move: int, target: int) -> int:
     if is_blind:
         next_hideable |= scalars[BLIND_WRITES] & ~next_done
     if is_info and next_state == state and next_hideable == hideable:
-        # Skip an indeterminate operation that changes nothing: neither the register's value, nor the set of running
-        # writes that may have been overwritten unseen (`hideable`).
+        # Skip an indeterminate operation that has no effect here.
         #
-        # The value alone is not enough to decide. Suppose that a register holds 1 while write(2) is running. A
-        # timed-out write(1) keeps the value, but it may have overwritten write(2). That can be the only way to explain
-        # why nobody read 2.
+        # Leaving the value unchanged is not enough for that. Suppose that a register holds 1 while write(2) is running.
+        # An indeterminate write(1) may have overwritten the 2, which would explain why nobody read 2. The mask
+        # `hideable` records this possibility, so the mask must be unchanged too.
         return CONTINUE
-    # Skip this update if no read or cas could directly follow it and see its value. This loses no valid order. An
-    # ordinary write can still be counted later as overwritten unseen. An indeterminate update need not take effect at
-    # all.
+    # Do not linearize this update here if no read or cas could come next and see its value. No valid order is lost. If
+    # the update is an ordinary write, the search can later insert it just before another write, which overwrites it. If
+    # the update is indeterminate, it need not take effect at all.
     if is_unobserved and move != target:
         has_observer = _can_any_op_observe_state(memory, next_state, done)
         if has_observer == UNKNOWN:
@@ -714,9 +712,11 @@ def _enqueue_path(
 ) -> bool:
     """Queues a partial linearization to be extended later, unless it is redundant. Returns False if the queue is full.
 
-    For example, suppose that two partial linearizations are alike, except that one includes an extra timed-out write.
-    That one is redundant, because the other can still use the write later. This rule also stops useless loops:
-    timed-out writes of 1, 2 and 1 end in the same value as the first write alone.
+    For example, suppose that orders A and B reach the same state, but B includes one extra indeterminate write. B is
+    redundant, because A can do everything that B can, and still has that write available.
+
+    This also cuts off useless detours. The indeterminate sequence write(1), write(2), write(1) is dropped, because
+    write(1) alone leaves the same value.
     """
     scalars, rows, hash_tables = memory.scalars, memory.rows, memory.hash_tables
     row = 2 * scalars[CAPACITY] + scalars[QUEUE_SIZE]
@@ -739,10 +739,11 @@ def _enqueue_path(
 
 @jit_compile_without_refcounting
 def _is_redundant_path(scalars: Int64Array, rows: Int64Array, other: int, row: int) -> bool:
-    """Returns whether the partial linearization `row` is redundant, given a linked list of similar ones at `other`.
+    """Returns whether the partial linearization `row` is redundant, compared with the linked list starting at `other`.
 
-    The list's entries differ from `row` only in which indeterminate operations they have used. `row` is redundant if it
-    has used all the indeterminate operations of some entry, because that entry can still use the rest later.
+    `row` and the list's entries differ only in which indeterminate operations they include. Suppose that an entry
+    includes write(1), and `row` includes write(1) and write(2). Then `row` is redundant, because the entry is in the
+    same state and can still add write(2) later.
 
     If the setting FEWEST_USED is off, only an exact duplicate is redundant.
     """
@@ -831,7 +832,7 @@ def _are_rows_equal(rows: Int64Array, row: int, other: int, end_column: int) -> 
 def _get_used_info_op_count(rows: Int64Array, row: int, group: int) -> int:
     """Returns how many indeterminate operations of one kind (`group`) the search state `row` has linearized.
 
-    For example, one kind is all timed-out calls of write(1).
+    For example, one kind is all indeterminate calls of write(1).
     """
     word = rows[row, USED + group // COUNTERS_PER_WORD]
     return int((word >> (group % COUNTERS_PER_WORD * _COUNTER_BITS)) & MAX_COUNTER)
@@ -839,10 +840,9 @@ def _get_used_info_op_count(rows: Int64Array, row: int, group: int) -> int:
 
 @jit_compile_without_refcounting
 def _add_to_used_info_op_count(rows: Int64Array, row: int, group: int, count: int) -> None:
-    """Adds `count` to the number of calls from `group` that the partial linearization `row` includes.
+    """Records that the search state `row` has linearized `count` more indeterminate calls of one kind (`group`).
 
-    A group is a set of identical indeterminate calls. The number is stored in 16 bits, and the caller must ensure that
-    it does not overflow.
+    For example, one kind is all indeterminate calls of write(1). The caller must keep the total within MAX_COUNTER.
     """
     rows[row, USED + group // COUNTERS_PER_WORD] += count << (group % COUNTERS_PER_WORD * _COUNTER_BITS)
 
@@ -851,7 +851,7 @@ def _add_to_used_info_op_count(rows: Int64Array, row: int, group: int, count: in
 def _has_used_no_more_info_ops(rows: Int64Array, row: int, other: int) -> bool:
     """Returns whether the search state `row` has used no more indeterminate operations than the search state `other`.
 
-    Each distinct operation is compared separately. For example, if `row` has linearized two timed-out calls of
+    Each distinct operation is compared separately. For example, if `row` has linearized two indeterminate calls of
     write(1), then `other` must have linearized at least two.
     """
     top_bits = uint64(_COUNTER_TOP_BITS)
@@ -873,14 +873,14 @@ def _dominates(scalars: Int64Array, rows: Int64Array, strong: int, weak: int) ->
     """
     done, hideable, weak_done = rows[strong, DONE], rows[strong, HIDEABLE], rows[weak, DONE]
     differing = done ^ weak_done
-    # The search state `strong` makes `weak` redundant only if both have linearized the same operations, with two
-    # exceptions:
-    # - `strong` may have linearized extra reads.
-    # - `strong` may lack a write, if `strong` can still count that write as overwritten unseen.
+    # The search state `strong` can replace the search state `weak` only if both have linearized the same running
+    # operations. There are two exceptions:
+    # - `strong` may have extra reads, because a read changes nothing.
+    # - `strong` may lack a write, if it can still insert that write just before another write that overwrites it.
     if differing & ~((differing & hideable & ~done) | (differing & done & scalars[READERS])):
         return False
-    # Consider each running write that neither search state has linearized. If the state `weak` can count the write as
-    # overwritten unseen, then the state `strong` must be able to do the same.
+    # Suppose that neither search state has linearized a running write(1). `weak` may be able to insert it just before
+    # an earlier write(2), so that no read sees the 1. If `strong` cannot do the same, `weak` is not redundant.
     if rows[weak, HIDEABLE] & ~weak_done & ~done & ~hideable:
         return False
     return _has_used_no_more_info_ops(rows, strong, weak)
@@ -890,12 +890,12 @@ def _dominates(scalars: Int64Array, rows: Int64Array, strong: int, weak: int) ->
 def _drop_dominated_configurations(
     scalars: Int64Array, rows: Int64Array, hash_tables: Int64Array, max_steps: int
 ) -> bool:
-    """Removes redundant search states.
+    """Removes redundant search states, and returns True when it has finished.
 
-    A search state A is redundant if every order of the remaining operations that works from A also works from another
-    search state.
+    Search state A is redundant if another search state can continue in every way that A can.
 
-    Returns False if it paused so that the caller can check the budget. The next call continues where this one stopped.
+    When the step count reaches `max_steps`, the function returns False, so that the caller can check its time and
+    memory limits. The next call resumes the work.
     """
     if scalars[REACHED_COUNT] < 2:
         return True
@@ -935,10 +935,10 @@ def _drop_dominated_configurations(
 
 @jit_compile_without_refcounting
 def _mark_dominated_configurations(scalars: Int64Array, rows: Int64Array, row: int, other: int) -> bool:
-    """Compares the partial linearization `row` with those in a linked list, and marks any that are redundant.
+    """Compares the search state `row` with the linked list that starts at `other`, and marks the redundant states.
 
-    A is redundant if there is a B that can be continued in every way that A can. The list starts at `other`. Returns
-    True if `row` itself is redundant.
+    A search state is redundant if another one allows all of its continuations. Returns True if `row` itself is
+    redundant.
     """
     comparisons = 0
     while other != NONE and comparisons < _MAX_COMPARISONS:
@@ -965,8 +965,8 @@ def _truncate_to_beam(scalars: Int64Array, rows: Int64Array, group_count: int) -
         rows[row, _TOTAL_USED] = 0
         for group in range(group_count):
             rows[row, _TOTAL_USED] += _get_used_info_op_count(rows, row, group)
-    # The search states that have used the fewest indeterminate operations are kept. Find `cutoff`, the smallest number
-    # such that at least BEAM_WIDTH states have used at most that many.
+    # Find `cutoff`, the highest count of indeterminate operations among the search states that will be kept. For
+    # example, if the counts are 0, 1, 1 and 3, and BEAM_WIDTH is 2, then `cutoff` is 1.
     cutoff = 0
     while _count_rows_up_to(rows, start, end, cutoff) < scalars[BEAM_WIDTH]:
         cutoff += 1

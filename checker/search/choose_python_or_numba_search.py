@@ -35,17 +35,16 @@ _MAX_RELAXED_CONFIGURATIONS = 1 << 9
 
 
 class ObjectSearch:
-    """Runs the linearizability searches on one object (usually one key).
+    """Prepares the history of one object (usually one key), and runs linearizability searches on it.
 
-    It first works out, where possible, whether each indeterminate operation took effect.
-
-    If `witness` is true, a valid outcome includes a linearization. If `large` is true, the searches are compiled with
-    numba. A caller can switch back to plain Python later by setting the attribute `compiled` to None.
+    Set `witness` to get the order of operations that proves a history valid. Set `large` to use the searches that are
+    compiled with numba.
     """
 
     def __init__(self, problem: Problem, meter: BudgetMeter, *, witness: bool = True, large: bool = False) -> None:
         self._problem = problem
         self._witness = witness
+        # A caller can set this to None later, to switch from numba back to plain Python.
         self.compiled: bool | None = large
         arrays, transitions, self._operations_at = encode_problem_as_arrays(problem, large=large)
         self._table: TransitionTable | None = None
@@ -57,6 +56,7 @@ class ObjectSearch:
         self._is_reduced = False
         self._refutation: Outcome | None = None
         if arrays.has_assignment_form:
+            # Before searching, work out where possible whether each indeterminate operation took effect.
             resolved = resolve_info_ops.resolve_indeterminate_operations(arrays)
             self._is_reduced = resolved is not arrays
             if isinstance(resolved, Refuted):

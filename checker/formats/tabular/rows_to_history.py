@@ -274,10 +274,11 @@ class _TableReader:
         self._columns, self._extra_columns = assign_column_roles(header, [row.cells for row in rows])
         self._header_text = ", ".join(str(cell) for cell in header if normalize_cell(cell))
         self._warnings: list[str] = []
-        # Look for a result column in the header, because `self._columns` omits empty columns. A result column is empty
-        # if all results are nil. Do not count a column named "result" that holds only statuses such as "ok".
+        # Find out whether the table has a result column, even an empty one (all results may be nil). `self._columns`
+        # omits empty columns, so search the header.
         result_positions = {position for position, name in enumerate(header) if is_result_column_name(str(name))}
         if "type" in self._columns:
+            # A column named "result" does not count if it holds only statuses such as "ok".
             result_positions.discard(self._columns["type"].position)
         self._has_result_column = bool(result_positions)
         if self._are_results_http_statuses():
@@ -325,9 +326,9 @@ class _TableReader:
             or not self._has_http_statuses(result)
         ):
             return False
-        # A result of 200 could be an HTTP status, or the value that a read returned. It can only be a status if another
-        # column holds the values. So if there is no `value` column, require a column with an unknown name, which might
-        # hold them.
+        # If the result column holds HTTP statuses, the values that reads returned must be in some other column. This
+        # table has no `value` column. So answer True only if it has a column with an unrecognized name, which might
+        # hold those values.
         if value is None:
             codes = {status_code(row.cells[result.position]) for row in self._rows} - {None}
             has_unknown_column = not all(is_known_column_name(column.name) for column in self._extra_columns)

@@ -119,26 +119,31 @@ def _epoch_units_ns(numbers: npt.NDArray[Any]) -> Integers:
 
 
 def infer_time_unit(numbers: npt.NDArray[Any], *, has_decimal_point: bool = False) -> TimeUnit:
-    """Infers the unit of numeric times. Set `has_decimal_point` if some time was written like 1.5 or 2.0.
+    """Guesses the unit of numeric times. Set `has_decimal_point` if some time was written like 1.5 or 2.0.
 
-    Unix timestamps are recognized by their size. Other times are taken as seconds if they have fractions, and as
-    nanoseconds if they are integers. Milliseconds are chosen instead if the events would be implausibly far apart or
-    close together.
+    - Unix timestamps are recognized by their size.
+    - Other times with fractions are taken as seconds. If that puts the events implausibly far apart, they are taken as
+      milliseconds.
+    - Other integers are taken as nanoseconds. If that puts the events implausibly close together, they may be taken as
+      milliseconds.
     """
     mean_interval = (numbers.max() - numbers.min()) / len(numbers)
     could_be_seconds = mean_interval < _MAX_PLAUSIBLE_INTERVAL_SECONDS
     too_fast_for_nanoseconds = mean_interval < _MIN_PLAUSIBLE_INTERVAL_NS
-    # A fraction, as in 1.25, suggests that the unit is seconds. But times such as 1.0 and 2.0 may just be integers with
-    # a decimal point. Count those as fractional only if seconds would give plausible gaps between the events.
+    # Decide whether the times have fractions, which suggests that they are in seconds. A time such as 1.25 clearly has
+    # one. Times such as 1.0 and 2.0 may just be integers printed as floats. They count as fractional only if the gaps
+    # between events are plausible when read as seconds.
     is_fractional = has_decimal_point and bool(could_be_seconds or np.any(numbers % 1))
 
     epoch_units = set(np.unique(_epoch_units_ns(numbers)).tolist())
     if 0 not in epoch_units:
-        # The numbers may be Unix times, or nanoseconds since boot. For example, 1,700,000,000 is either a Unix time in
-        # seconds or 1.7 s of uptime.
+        # The numbers look like Unix times, but they could also be nanoseconds since boot. For example, 1,700,000,000 is
+        # either a date in 2023 or 1.7 s of uptime.
         #
-        # Assume Unix times if the numbers have fractions, or are too close together to be nanoseconds. Also assume so
-        # if they are as large as Unix times in microseconds, because an uptime would take weeks to grow that large.
+        # Treat them as Unix times in any of these cases:
+        # - They are very large, like Unix times in microseconds. As an uptime, that would be two weeks or more.
+        # - They have fractions.
+        # - Read as nanoseconds, they would put the events implausibly close together.
         is_unambiguous = len(epoch_units) > 1 or epoch_units <= {_MICROSECOND, 1}
         if is_unambiguous or is_fractional or too_fast_for_nanoseconds:
             return TimeUnit(nanoseconds=None)
@@ -298,10 +303,10 @@ def _from_datetime_object(value: datetime | date | time | timedelta) -> Timestam
 
 
 class LateFractionError(Exception):
-    """Raised when a time such as 2.5 appears, although the first events had only integer times.
+    """Tells the caller to read the history again, because the time unit may have been guessed wrongly.
 
-    The time unit was guessed from those integers, but a fraction suggests a different unit, such as seconds. So the
-    caller must start over, and guess the unit from all events.
+    The unit is normally guessed from the first events only. If their times are all integers, the guess may be
+    nanoseconds. A later time such as 2.5 suggests seconds instead. The caller must then guess from all events.
     """
 
 
