@@ -35,13 +35,15 @@ _CONFIGURATIONS_PER_STEP = 16
 RELAXED_INCONCLUSIVE = "valid if indeterminate operations could take effect any number of times"
 """The reason for giving up when a relaxed sweep reaches the end of the history."""
 
-# A configuration is the tuple (state, done, hideable, used):
+# A configuration describes one possible order of the operations so far. It is the tuple (state, done, hideable, used):
 # - `state` is the state of the model, such as the value of a register.
-# - `done` is the bit mask of the running operations that are already linearized.
-# - `hideable` is the bit mask of the running writes that may already have been overwritten. For example, write(1) and
-#   write(2) run concurrently, and write(2) is linearized. The order write(1), write(2) would give the same state. So
-#   write(1) can be added to the order afterwards, without changing `state`.
-# - `used` counts the indeterminate operations that are linearized. Identical operations share one counter.
+# - `done` is the bit mask of the running operations that are already in the order (linearized).
+# - `hideable` is the bit mask of the running writes that could have happened unnoticed.
+# - `used` counts the indeterminate operations in the order. Identical operations share one counter.
+#
+# For example, write(1) and write(2) are both running, and the search linearizes only write(2). Perhaps write(1)
+# happened just before write(2), and was overwritten at once. The register holds 2 either way. So write(1) is marked in
+# `hideable`, and the search can still insert it there later.
 _Configuration = tuple[int, int, int, tuple[int, ...]]
 """One way in which the operations so far could have been linearized."""
 Trail = tuple["Trail | None", int]
@@ -55,7 +57,7 @@ class Reductions(NamedTuple):
     hidden_writes: bool = True
     # If two identical updates are concurrent, such as two write(1), linearize them in the order of their returns.
     earliest_first: bool = True
-    # Drop a partial linearization if it differs from another only by containing extra indeterminate operations. The
+    # Drop a partial linearization if it differs from another only by containing extran indeterminate operations. The
     # other one can still linearize those operations later, so it has more options.
     fewest_used: bool = True
     dominance: bool = True  # Drop a search state if another search state allows all of the same continuations.
@@ -108,7 +110,7 @@ class Sweep:
         self.width = width
         self.relaxed = relaxed
         self.reductions = reductions
-        # Lists the distinct indeterminate operations. For example, five timed-out write(3) make one entry. In a search
+        # Lists the distinct indeterminate operations. For example, five write(3) make one entry. In a search
         # state, `used[i]` counts how many operations of entry i are linearized.
         self.info_classes = list(problem.info_ops_by_class)
         # Counts the indeterminate operations invoked so far, separately for each class of identical operations.
@@ -120,9 +122,11 @@ class Sweep:
         self.updates: dict[int, int] = {}
         self.blind_bits = 0  # The bit mask of the running unconditional writes, which ignore the old state.
         self.frontier: dict[_Configuration, Trail | None] = {(0, 0, 0, (0,) * len(self.info_classes)): None}
-        # The states of the model that the search reached while it processed the latest return event. Normally each
-        # return resets the set. A caller that needs the states over a longer period passes the period's first event
-        # index as `watched_from`. Later returns then add to the set.
+        # Collects the states of the model, such as register values, that the search has tried. A report uses them to
+        # show which values an operation could have seen.
+        #
+        # The set is cleared whenever an operation returns, until the search passes the event index `watched_from`. From
+        # then on, the set only grows.
         self.visited_states: set[int] = set()
         self._watched_from = watched_from
 
@@ -191,8 +195,8 @@ class Sweep:
             if kind == OpKind.BLIND:
                 self.blind_bits |= bit
             return
-        # Linearize the new read at once in every search state that matches its result.
-        # Linearizing a read early is safe, because a read never changes the state.
+        # A read has just been invoked. Suppose that it will return 3. Then append it right away to every candidate
+        # order that leaves the register at 3. Doing so early is safe, because a read never changes the state.
         self.meter.spend(len(self.frontier) // _CONFIGURATIONS_PER_STEP)
         self.readers[index] = bit
         op_class = self.problem.classes[index]
@@ -232,25 +236,26 @@ class Sweep:
         return frontier
 
     def _dominates(self, strong: _Configuration, weak: _Configuration) -> bool:
-        """Checks whether the search state `strong` makes the search state `weak` redundant.
+        """Checks whether the search can drop the partial linearization `weak` and keep only `strong`.
 
-        `weak` is redundant if `strong` can continue in every way that `weak` can. The caller must pass two search
-        states in which the model has the same state.
+        That is safe if every way to complete `weak` also works for `strong`. Both must leave the model in the same
+        state, such as the same register value. The caller ensures this.
         """
         _, done, hideable, used = strong
         _, weak_done, weak_hideable, weak_used = weak
         differing = done ^ weak_done
-        # The search state `strong` can replace the search state `weak` only if both have linearized the same running
-        # operations. There are two exceptions:
-        # - `strong` may have linearized extra reads, because a read changes nothing.
-        # - `strong` may lack a write that could have been overwritten already. `strong` can insert that write later,
-        #   just before the write that overwrote it, and the state stays the same.
+        # `strong` and `weak` are two candidate orders. `strong` can replace `weak` only if both contain the same
+        # running operations. Two differences are harmless:
+        # - `strong` has an extra read. A read changes nothing.
+        # - `strong` lacks a write, but can still add it without any effect. For example, `weak` is write(1), write(2),
+        #   and `strong` is just write(2). If the two writes overlapped, `strong` can later insert write(1) before
+        #   write(2).
         if differing:
             reader_bits = sum(self.readers.values())
             if differing & ~((differing & hideable & ~done) | (differing & done & reader_bits)):
                 return False
-        # Suppose that the search state `weak` can treat a running write as already overwritten, but the search state
-        # `strong` cannot. Then `weak` may succeed where `strong` fails, so `weak` must be kept.
+        # A running write is "hideable" if it can be inserted earlier in the order, just before a write that overwrites
+        # it. If the order `weak` has this option for some write and the order `strong` does not, `weak` must be kept.
         if weak_hideable & ~weak_done & ~done & ~hideable:
             return False
         # A linearized indeterminate operation cannot be used again. So for each set of identical indeterminate
@@ -266,8 +271,10 @@ class _Path(NamedTuple):
     """An unfinished order of operations. The search extends it until it includes the operation that just returned."""
 
     configuration: _Configuration
-    # True if the last operation in this order is an unconditional write or is indeterminate, and no read has seen its
-    # result. The search then does not try an unconditional write next, because that write would erase the result.
+    # True if the order ends with an unconditional write or an indeterminate operation whose result no read has seen.
+    #
+    # The search then does not append an unconditional write. For example, in write(1), write(2), nothing ever sees the
+    # 1. Starting with write(2) gives the same value, and the search tries that order anyway.
     is_unobserved: bool
     trail: Trail | None
 
@@ -306,8 +313,9 @@ class _Closure:
                 self._record_reached_configuration(configuration, trail)
                 continue
             if hideable & bit:
-                # The write that is returning, A, was still running when another write, B, was linearized. So A may have
-                # taken effect just before B. Record that order too. B overwrote A, so the state stays the same.
+                # The write that returns now may have been overwritten before anything saw it. For example, write(1)
+                # returns, and write(2) was linearized while write(1) was running. Then write(1) fits just before
+                # write(2), which leaves the register's current value unchanged. Record that possibility.
                 self._record_reached_configuration((state, done | bit, hideable, used), (trail, ~self.target))
             self._enqueue_path(_Path(configuration, is_unobserved=False, trail=trail))
         max_beam_paths = BEAM_PATHS_PER_CONFIGURATION * sweep.width
@@ -323,10 +331,10 @@ class _Closure:
         return True
 
     def _record_reached_configuration(self, configuration: _Configuration, trail: Trail | None) -> None:
-        """Records one possible outcome (search state) of the return event that is being processed.
+        """Saves one order in which the operation that is returning has taken effect.
 
-        A search state has one bit for each running operation. The bit of the operation that returned is cleared here,
-        so that a later operation can reuse the bit.
+        Each running operation is represented by one bit in the bit masks. The returning operation is no longer running,
+        so its bit is cleared for a later operation to reuse.
         """
         state, done, hideable, used = configuration
         self.states.add(state)
@@ -336,8 +344,8 @@ class _Closure:
         """Queues a partial linearization to be extended later, unless it is redundant.
 
         An order A is redundant if a queued order B ends in the same state, and A differs from B only by having extra
-        indeterminate operations. Without this check, the search could loop, for example by alternating a timed-out
-        write(1) and a timed-out write(2).
+        indeterminate operations. Without this check, the search could loop, for example by alternating an indeterminate
+        write(1) and an indeterminate write(2).
         """
         state, done, hideable, used = path.configuration
         self.states.add(state)
@@ -353,9 +361,9 @@ class _Closure:
     def _extend_by_open_updates(self, path: _Path) -> None:
         """Tries each running update as the next operation of a partial linearization.
 
-        To save work, this skips orders such as write(1), write(2), where nothing sees the 1. No linearization is lost.
-        The search first linearizes write(2) alone. When write(1) returns, the search inserts write(1) just before
-        write(2).
+        To save work, a write is left out for now if nothing would see its value. For example, write(1) and write(2) are
+        running, and only 2 is read. The search then linearizes just write(2). No linearization is lost, because
+        write(1) can still be inserted before write(2) later, when write(1) returns.
         """
         sweep = self.sweep
         problem = sweep.problem
@@ -385,7 +393,7 @@ class _Closure:
     def _extend_by_info_ops(self, path: _Path) -> None:
         """Tries to extend a partial linearization by one indeterminate operation.
 
-        If several are identical, such as three timed-out write(1), only one of them is tried. An operation is skipped
+        If several are identical, such as three write(1), only one of them is tried. An operation is skipped
         if nothing could see its effect, because an indeterminate operation need not take effect at all.
         """
         sweep = self.sweep
@@ -398,10 +406,11 @@ class _Closure:
             next_state = problem.transitions.step(state, op_class)
             index = problem.info_ops_by_class[op_class][used[group]]
             is_blind = hides_writes and problem.kinds[index] == OpKind.BLIND
-            # Skip an indeterminate operation that would not change the state, unless it can overwrite a running write.
-            # For example, a register holds 1, and write(2), cas(1, 3) and a timed-out write(1) are concurrent. A later
-            # read returns 3, so the cas came last. But the cas needs the value 1, so write(1) must have overwritten the
-            # 2.
+            # Skip an indeterminate operation that would not change the state. The exception is a write that can undo
+            # another running write.
+            #
+            # For example, a register holds 1, and an indeterminate write(1) looks useless. But then write(2) and cas(1,
+            # 3) both succeed, and a later read returns 3. The only valid order is write(2), write(1), cas(1, 3).
             hides_a_write = is_blind and bool(sweep.blind_bits & ~(done | hideable))
             if next_state == ILLEGAL or (next_state == state and not hides_a_write):
                 continue
@@ -410,9 +419,9 @@ class _Closure:
             ):
                 continue
             if any(not bit & (done | hideable) for bit in self._updates_by_class.get(op_class, {}).values()):
-                # A running update does the same as this indeterminate operation, and is known to succeed. Prefer that
-                # update, because it has a deadline: it must be linearized before it returns. The indeterminate
-                # operation has no deadline, so it can wait.
+                # We get here if, for example, both an indeterminate write(1) and a successful write(1) could go next.
+                # Use the successful one, because it must be linearized before it returns. The indeterminate one has no
+                # such deadline, so it can be saved for later.
                 continue
             next_used = used
             if not sweep.relaxed:
@@ -425,11 +434,11 @@ class _Closure:
             )
 
     def _record_extended_path(self, path: _Path) -> None:
-        """Stores a partial linearization that has just grown by one operation.
+        """Saves an order of operations that the search has just extended by one operation.
 
-        Running reads that match the new state are linearized at once. The goal is to linearize the operation that has
-        just returned (`self.target`). An order that has met this goal goes into `reached`. Any other order is queued to
-        grow further.
+        First, all running reads that match the new state are appended to the order. If the order now contains the
+        operation that is returning, it is finished and goes into `reached`. Otherwise it is queued to be extended
+        again.
         """
         (state, done_before, hideable, used), is_unobserved, trail = path
         done = done_before
@@ -450,9 +459,9 @@ class _Closure:
         only the order that starts with A's write. The other order adds nothing, because the two writes can swap places.
         """
         returned = self.sweep.problem.returned
-        # Two identical writes, A and B, cannot always swap places. Suppose that A began, then a third write C was
-        # linearized, and then B began. A may have taken effect before C, but B cannot have. In that case both orders of
-        # A and B must be tried.
+        # Two identical writes cannot always swap places. For example, client A starts write(1), then a write(2) takes
+        # effect, and then client B starts write(1). A's write can be placed before the write(2), but B's write began
+        # too late for that. So A and B are not interchangeable, and both orders must be tried.
         return any(
             not done & other_bit and returned[other] < returned[index] and (not hideable & other_bit or hideable & bit)
             for other, other_bit in self._updates_by_class.get(self.sweep.problem.classes[index], {}).items()
@@ -461,9 +470,10 @@ class _Closure:
     def _can_any_op_observe_state(self, state: int, done: int) -> bool:
         """Checks whether a pending operation could see the value `state`, such as a read that returns that value.
 
-        If none could, the search postpones writing that value. This misses no linearization. An indeterminate write
-        need not take effect at all. A successful write is tried again when it returns, and can then also be inserted
-        before a write that overwrote it.
+        If none could, the search does not write that value for now. For an indeterminate write this is safe, because
+        the write need not take effect at all. For a successful write it is safe, because the search tries the write
+        again when it returns. If other writes were linearized in the meantime, the search also tries placing it just
+        before the latest one.
         """
         if (state, done) not in self._has_observer_cache:
             sweep = self.sweep
@@ -496,8 +506,8 @@ def reconstruct_linearization(problem: Problem, trail: Trail | None) -> list[int
         if entry >= 0:
             order.append(entry)
             continue
-        # A negative entry, `~index`, stands for a write that was overwritten before anything saw its value. The
-        # overwriting write is the last unconditional write in `order` so far. Insert the entry just before that write.
+        # The search records a write as the negative number `~index` if it was overwritten before anything saw it.
+        # Insert this write just before the latest unconditional write in `order`, which is the one that overwrote it.
         hiding_write = next(i for i in reversed(range(len(order))) if problem.kinds[order[i]] == OpKind.BLIND)
         order.insert(hiding_write, ~entry)
     return order

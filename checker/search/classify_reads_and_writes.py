@@ -1,8 +1,7 @@
-"""Infers how each operation of a model with few states behaves, by trying every operation in every state.
+"""Finds out which operations are reads and which are unconditional writes, by trying each operation in every state.
 
-For example, this finds out which operations are read-only, and which ones overwrite any state. The search needs these
-facts to skip redundant orders. A model can declare them, but this module also gets them for a model that only defines
-`step`.
+The linearizability search needs to know this in order to skip redundant orders. A model can declare it, but some models
+define only a `step` function. Trying everything is feasible only if the model has few states.
 """
 
 from __future__ import annotations

@@ -101,9 +101,9 @@ class CompiledSweep:
         if self._width:
             return GaveUp(f"a beam of {self._width} configurations found no order")
         if self._relaxed:
-            # The history is invalid, but the first impossible operation is unknown. A relaxed search lets each
-            # indeterminate operation take effect many times. So the search may have passed the first violation without
-            # noticing, and failed only at a later one.
+            # This search ran in relaxed mode, which lets an indeterminate operation take effect many times. The history
+            # fails even under that lenient rule, so it is invalid. But the lenient rule may have hidden an earlier
+            # violation. So do not name any operation as the first impossible one.
             return Refuted()
         return Refuted((result.impossible_op,))
 
@@ -217,8 +217,8 @@ class CompiledSweep:
         """
         inputs = self._input
         memory = copy.deepcopy(self._memory)
-        # The search treats operations with the same class number as identical. The new read may differ from all
-        # existing operations, so give it an unused number.
+        # The operation at `index` is being replaced by a read. The search treats operations with the same entry in
+        # `classes` as identical. The read may be unlike any other operation, so give it a number of its own.
         classes = inputs.classes.copy()
         classes[index] = len(memory.steps.requires)
         kinds = inputs.kinds.copy()
@@ -236,10 +236,10 @@ class CompiledSweep:
 
 
 def count_events_before(arrays: ProblemArrays, position: int, *, end: bool = False) -> int:
-    """Counts the invocations and returns of this object that come before the history's event index `position`.
+    """Counts how many invocations and returns in `arrays` come before the event index `position`.
 
-    With `end=True`, invocations at `position` itself are counted too. Use that if `position` belongs to a return,
-    because invocations are ordered before returns with the same index.
+    An invocation and a return can have the same event index, and the invocation then comes first. So to count the
+    events before a return, pass `end=True`. That includes the invocations at `position` itself.
     """
     return int(np.count_nonzero(arrays.invoked < position + end) + np.count_nonzero(arrays.returned < position))
 

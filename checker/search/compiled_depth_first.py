@@ -62,9 +62,11 @@ _REHASH_CHUNK_NODES = 1 << 17
 _HASH_BYTES_PER_NODE = 20
 """An upper bound on the memory per node in `_NodeStore.buckets` and `_NodeStore.next_node`."""
 
-# Each search node counts its linearized indeterminate operations, with one 16-bit counter per distinct operation. Four
-# counters share one 64-bit word. The top bit of each counter stays free, so that `_record_visited_node` can compare
-# four counters at once.
+# The search counts how many indeterminate operations it has linearized. Identical operations, such as all write(1),
+# share one 16-bit counter, and four counters are packed into a 64-bit word.
+#
+# `_record_visited_node` compares all four counters with one subtraction. A counter uses only 15 bits, and the spare top
+# bit keeps that subtraction from borrowing from the next counter.
 _COUNTERS_PER_WORD = 4
 _COUNTER_BITS = 16
 _MAX_COUNTER = (1 << 15) - 1
@@ -79,7 +81,7 @@ _GROUP = 4  # For an indeterminate operation, the index of its group of intercha
 _OPERATION_COLUMNS = 5
 
 # Column indices of the `groups` array. It has one row for each distinct indeterminate operation. For example, all
-# timed-out write(1) share a row, and are called a group.
+# indeterminate write(1) share a row, and are called a group.
 _GROUP_CLASS = 0
 # 1 if the operation depends on the current state, as a cas does. 0 if it is an unconditional write.
 _IS_OBSERVER = 1
@@ -320,10 +322,10 @@ def _find_bucket(nodes: Int64Array, buckets: Int32Array, node: int) -> int:
 
 @compile_with_numba
 def _record_visited_node(store: _NodeStore, groups: Int64Array, cursor: Int64Array) -> bool:
-    """Records the current search node as visited, and returns True. Returns False instead if the node is redundant.
+    """Records the current search node as visited, and returns True. Returns False instead if the node can be skipped.
 
-    A node is redundant if it was visited before. It is also redundant if it differs from a visited node only by having
-    used up more indeterminate operations.
+    A node can be skipped if the search has been there before. That also holds if this visit needed extra indeterminate
+    operations to get there. The earlier visit still had those to spare, so it had every option that this one has.
     """
     nodes = store.nodes
     new = cursor[_NODE_COUNT]
@@ -342,10 +344,11 @@ def _record_visited_node(store: _NodeStore, groups: Int64Array, cursor: Int64Arr
     while other >= 0 and comparisons < _MAX_COMPARISONS:
         is_dominated = True
         for word in range(_NODE_USED, nodes.shape[1]):
-            # Check that every counter of used indeterminate operations is at least as high in `new` as in `other`.
+            # Each node counts the indeterminate operations that it has linearized, in 16-bit counters. Check that no
+            # counter is lower in the node `new` than in the node `other`.
             #
-            # One subtraction compares the four 16-bit counters in a word. It computes 0x8000 + new - other for each
-            # counter, so the bit 0x8000 stays set exactly if new >= other.
+            # One subtraction compares the four counters in a word. It computes 0x8000 + new - other for each counter,
+            # so the bit 0x8000 stays set exactly if new >= other.
             if ((nodes[new, word] | _COUNTER_TOP_BITS) - nodes[other, word]) & _COUNTER_TOP_BITS != _COUNTER_TOP_BITS:
                 is_dominated = False
         if is_dominated:
@@ -394,9 +397,8 @@ def _try_candidate_move(
     transition is not cached yet.
     """
     state = cursor[_STATE]
-    # `candidate` numbers the operations that could be linearized next. The lowest numbers are the writes and other
-    # updates that are in progress, in invocation order. Each higher number stands for one group of identical
-    # indeterminate operations.
+    # `candidate` is an index into all operations that could go next. The running updates come first, in invocation
+    # order. The indeterminate operations follow, with one index for each group of identical ones.
     group = candidate - cursor[_UPDATE_COUNT]
     if group >= 0:
         if groups[group, _USED] >= min(groups[group, _AVAILABLE], _MAX_COUNTER):
@@ -434,10 +436,10 @@ def _try_candidate_move(
 def _move_passes_next_return(
     operations: Int32Array, returning_op: int, steps: StepArrays, cursor: Int64Array, next_state: int, move: int
 ) -> int:
-    """Checks whether linearizing the operation `move` also linearizes `returning_op`, the next operation to return.
+    """Checks whether linearizing the operation `move` lets the search get past the next return event.
 
-    That is true if both are the same operation. It is also true if `returning_op` reads the value that `move` writes
-    (`next_state`), because the search linearizes a read as soon as it matches the state.
+    `returning_op` is the operation that returns there, and `next_state` is the state after `move`. If `returning_op` is
+    an update, `move` must be that very update. If it is a read of 3, for example, any `move` that writes 3 will do.
 
     Returns 1 for yes and 0 for no, or UNKNOWN if a state transition is not cached yet.
     """
@@ -472,9 +474,9 @@ def _descend_to_next_successor(
 
     Returns `_EXHAUSTED` if no operation leads to a new search node.
 
-    `rounds` is the number of passes over the candidate operations, 1 or 2. With two passes, the first tries only the
-    operation that returns next. If that operation is a read of 3, for example, the first pass tries the updates that
-    write 3.
+    With `rounds=1`, the candidate operations are tried in their listed order. With `rounds=2`, a first pass tries only
+    those that get the search past the next return event. For example, if a read of 3 returns next, these are the
+    updates that write 3. A second pass tries the remaining candidates.
     """
     operations, events, path = event_table.operations, event_table.events, store.path
     depth = cursor[_DEPTH]
@@ -632,10 +634,11 @@ def run_compiled_depth_first_search(
 ) -> OrderFound | Refuted | GaveUp:
     """Searches depth-first for a linearization, in code compiled with numba.
 
-    Gives up after visiting `limit` nodes of the search tree, or after `patience` nodes without reaching a new event of
-    the history. Raises `OutOfBudgetError` if the budget runs out.
+    The operations must be in invocation order. By default, the search first tries to linearize the operation that
+    returns next. With `oldest_first`, it first tries the one that was invoked earliest.
 
-    The operations must be in invocation order. `depth_first.run_depth_first_search` explains `oldest_first`.
+    Returns `GaveUp` after exploring `limit` partial linearizations in total, or `patience` in a row that get no further
+    in the history. Raises `OutOfBudgetError` if the time or memory budget runs out.
     """
     event_table, groups = _build_event_table(arrays)
     if not _assign_slots(event_table.events, event_table.operations):
@@ -712,8 +715,10 @@ def _event_position(arrays: ProblemArrays, event_table: _EventTable, event: int)
 def _build_event_table(arrays: ProblemArrays) -> tuple[_EventTable, Int64Array]:
     """Converts the operations to the arrays that the compiled search reads.
 
-    Returns the table of events and operations, and the array of groups of interchangeable indeterminate operations.
-    `_assign_slots` must still be called on the table.
+    Returns the event table, and an array with one row for each distinct indeterminate operation.
+
+    The table does not yet say which bit represents each operation in the search's bit masks. Call `_assign_slots` to
+    fill that in.
     """
     classes = arrays.classes
     info_ops = np.flatnonzero(arrays.returned == NEVER)

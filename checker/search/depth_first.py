@@ -39,10 +39,10 @@ _Move = tuple[_Node, list[int]]
 
 
 class _ReturnTable:
-    """Precomputes, for each return event in the history, which operations are running at that moment.
+    """Precomputes which operations are running at each return event of the history.
 
-    The depth-first search chooses among these operations. The lists `returning_ops`, `updates`, `readers`, `observers`
-    and `available` all have one entry per return event.
+    Whenever an operation returns, the depth-first search chooses among the running operations. It looks them up here,
+    by the number of the return event. For example, `readers[i]` lists the reads that are running at the i-th return.
     """
 
     def __init__(self, problem: Problem, meter: BudgetMeter) -> None:
@@ -50,9 +50,10 @@ class _ReturnTable:
         # Each operation's bit in the bit masks. Once the operation has returned, another one can reuse the bit.
         self.bits = [0] * len(problem)
         self.returning_ops: list[int] = []
-        # The running updates in invocation order, as (index, bit, op_class, earlier_bits). Identical operations share
-        # an `op_class`. For an update U, `earlier_bits` marks the running updates that are identical to U and return
-        # before U.
+        # The running updates in invocation order, as (index, bit, op_class, earlier_bits):
+        # - `bit` represents the update in bit masks.
+        # - `op_class` is an ID that identical operations share, such as all write(1).
+        # - `earlier_bits` is the mask of the identical updates that return earlier. The search linearizes those first.
         self.updates: list[list[tuple[int, int, int, int]]] = []
         # The running reads, as (index, bit, op_class). `bit` represents the read in sets of operations, which are
         # stored as bit masks. `op_class` is an ID that identical operations share.
@@ -153,13 +154,14 @@ def run_depth_first_search(
 
 
 class _VisitedNodes:
-    """Remembers the nodes that the depth-first search has visited, so that it does not repeat work.
+    """Remembers which points the depth-first search has reached, so that it does not repeat work.
 
-    The search also skips a new node N if N differs from a visited node V only by having used up more indeterminate
-    operations. V can still linearize those operations later, so V can do everything that N can.
+    Suppose that the search reaches the same point twice, but needs an extra indeterminate write to get there the second
+    time. The second visit is skipped too. The first visit still had that write to spare, so it had every option that
+    the second one has.
 
-    So no linearization is missed. Either V has already failed, and N would fail too. Or V is an ancestor of N, and will
-    still try its remaining branches.
+    This misses no linearization. Either the first visit has already tried all its options and failed, or it will try
+    the rest when the search backtracks.
     """
 
     def __init__(self) -> None:
@@ -167,10 +169,11 @@ class _VisitedNodes:
         self._used_counts: dict[tuple[int, int, int], list[tuple[int, ...]]] = {}
 
     def add(self, node: _Node) -> bool:
-        """Records a search node as visited, and returns True.
+        """Records a search node as visited, and returns True. Returns False instead if the node can be skipped.
 
-        Returns False and records nothing if the node is redundant. A node is redundant if it was visited before, or
-        differs from a visited node only by having used up more indeterminate operations.
+        A node can be skipped if the search has been there before. That also holds if this visit needed extra
+        indeterminate operations to get there. The earlier visit still had those to spare, so it had every option that
+        this one has.
         """
         passed, state, done, used = node
         visited = self._used_counts.setdefault((passed, state, done), [])
@@ -210,7 +213,7 @@ def _iter_successor_moves(problem: Problem, table: _ReturnTable, node: _Node) ->
             )
             yield successor, [index, *readers]
     for group, (op_class, indices) in enumerate(table.info_ops):
-        # Identical indeterminate operations, such as several timed-out write(1), are interchangeable. So the search
+        # Identical indeterminate operations, such as several indeterminate write(1), are interchangeable. So the search
         # only counts how many of them it has linearized, in `used[group]`.
         #
         # Try the next operation of this group, but only if it changes the state and some operation could see the
@@ -243,10 +246,12 @@ def _can_any_op_observe_state(problem: Problem, table: _ReturnTable, passed: int
 
 
 def _advance_past_linearized_returns(problem: Problem, table: _ReturnTable, node: _Node) -> _Move:
-    """Moves the search forward through the history for as long as it has no choice to make.
+    """Moves the search forward through the history until it has a choice to make.
 
-    Each running read that matches the current state is linearized at once. That is safe, because a read does not change
-    the state. The search stops at the first return of an operation that is not linearized yet.
+    The search passes each return event whose operation is already linearized, and stops at the first other one.
+
+    Reads need no choice. If the register holds 3, for example, every running read of 3 is linearized on the way. That
+    is safe, because a read does not change the state.
     """
     passed, state, done, used = node
     step = problem.transitions.step

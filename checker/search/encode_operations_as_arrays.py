@@ -58,7 +58,7 @@ _INITIAL_TABLE_ROWS = 64
 class ProblemArrays(NamedTuple):
     """Holds the operations on one object as parallel arrays. An operation is identified by its index in the arrays.
 
-    Operations that cannot affect the verdict, such as failed writes and timed-out reads, are not included.
+    Operations that cannot affect the verdict, such as failed writes and indeterminate reads, are not included.
 
     For a register, `requires` and `produces` hold the value before and after each operation. For example, cas(1, 2)
     requires 1 and produces 2. A write works on any value, so its `requires` is NONE. A read changes nothing, so its
@@ -76,8 +76,8 @@ class ProblemArrays(NamedTuple):
     initial_state: int
     # The number of distinct register values. It is meaningful only if the operations are register-like.
     state_count: int
-    # Says where each operation came from. If the arrays were built from a history's columns, this is a row number. If
-    # they were built from a `Problem`, it is an index into `Problem.operations`.
+    # The index of each operation in the input from which these arrays were built, so that a report can look it up. That
+    # input is either a history stored as `Columns`, or the list `Problem.operations`.
     rows: Int64Array
     # Each operation's column in the table that caches the model's state transitions. This is None for a register, which
     # needs no such table.
@@ -149,9 +149,10 @@ def build_register_search_arrays(
 def encode_register_history_as_arrays(model: Model, columns: Columns) -> ProblemArrays | None:
     """Encodes each operation of a register history as two values: the value it expects and the value it writes.
 
-    For example, cas(1, 2) expects 1 and writes 2. Returns None if the model does not work like a register.
+    For example, cas(1, 2) expects 1 and writes 2. Returns None if the model's operations cannot be described this way.
 
-    In the result, `rows[i]` says where operation i is stored in `columns`.
+    `columns` is the history, as a table with one row per operation. Irrelevant operations are left out, so the result's
+    `rows` gives the original row number of each remaining one.
     """
     if not is_method_override_up_to_date(
         type(model), "assignment", {"step", "effect", "readonly", "blind", "observes"}
@@ -190,13 +191,13 @@ def renumber_states(requires: Int64Array, produces: Int64Array, initial_state: i
 def encode_non_register_history(
     model: Model, operations: SelectedOperations, meter: BudgetMeter | None
 ) -> tuple[ProblemArrays, Transitions] | None:
-    """Encodes a history as arrays, for a model that does not work like a register.
+    """Encodes a history as arrays, for a model that is more complex than a register.
 
-    For speed, the model is called only once for each set of identical operations. Returns None if the model does not
-    allow this shortcut.
+    For speed, operations with equal fields are grouped, and the model examines only one operation per group. Returns
+    None if that could be wrong: if the model overrides `effect` or `identity`, or reads custom fields of the events.
 
-    Operations that cannot affect the verdict are left out. The result's `rows` maps each remaining operation back to
-    its index in `operations`.
+    Operations that cannot affect the verdict are left out. The result's `rows` gives the index in `operations` of each
+    remaining one.
     """
     if any(getattr(type(model), name, None) is not getattr(Model, name, None) for name in ("effect", "identity")):
         return None
@@ -236,8 +237,8 @@ def _group_equal_rows(columns: list[Int64Array]) -> tuple[Int64Array, Int64Array
     row_keys = np.zeros(len(columns[0]), np.int64)
     for column in columns:
         radix = int(column.max(initial=0)) + 1
-        # The columns are combined into one integer per row, like digits. That integer could overflow 64 bits.
-        # Before it does, replace the integers by their ranks, which are small and keep equal rows equal.
+        # To compare rows quickly, pack each row into one integer, one column at a time. If the next column would
+        # overflow 64 bits, first renumber the integers from 0. For example, [900, 50, 900] becomes [1, 0, 1].
         if int(row_keys.max(initial=0)) >= (1 << 62) // radix:
             row_keys = np.unique(row_keys, return_inverse=True)[1]
         row_keys = row_keys * radix + column
@@ -343,10 +344,10 @@ class Refuted(NamedTuple):
 class StepArrays(NamedTuple):
     """Holds the model's state transitions as arrays, so that compiled code can read them.
 
-    For a register, `requires` and `produces` are enough: cas(1, 2) requires 1 and produces 2. Other models need a full
-    `TransitionTable`, whose contents are in the other three fields. The unused arrays are empty.
+    A register uses only `requires` and `produces`. For example, cas(1, 2) requires 1 and produces 2. Any other model
+    uses only `cells`, `keys` and `width`, which come from its `TransitionTable`.
 
-    `numba_helpers.look_up_next_state` handles both cases.
+    The unused arrays are empty. `numba_helpers.look_up_next_state` handles both cases.
     """
 
     requires: Int64Array
@@ -361,11 +362,11 @@ def build_transition_arrays(
 ) -> StepArrays:
     """Returns the model's state transitions as arrays that the compiled searches can read.
 
-    For most models, `table` caches the transitions. Call this function again after every `table.fill`, which may
-    replace the table's arrays.
+    For a register, pass None as `table`. The result then lists the value that each operation expects and the value that
+    it writes. Identical operations share an entry, and `classes[i]` is the index of the entry for operation i.
 
-    For a register, `table` is None. The result then lists the value that each operation expects and the value that it
-    writes. The entry for operation i is at the index `classes[i]`.
+    For any other model, pass the cache of its transitions as `table`. The result then refers to the cache's arrays.
+    `table.fill` may replace those arrays, so call this function again after each fill.
     """
     if table is not None:
         empty = np.zeros(0, np.int64)

@@ -133,12 +133,13 @@ class Transitions:
 
 
 class Problem:
-    """Holds the input of a linearizability search: the operations on one key or other object, as parallel lists.
+    """Holds the input of a linearizability search: the operations on one object (usually one key), as parallel lists.
 
     Operations that cannot affect the verdict are left out. An operation is identified by its index in the lists.
     `invoked` and `returned` hold event indices, and `returned` is NEVER for an indeterminate operation.
 
-    The lists are built on first use. That may raise `OutOfBudgetError` if `meter`, which tracks the budget, is given.
+    Each list is built on first use, which counts against the budget of `meter`, if there is one. So merely accessing a
+    list may raise `OutOfBudgetError`.
     """
 
     def __init__(self, model: Model, operations: Sequence[Op], meter: BudgetMeter | None = None) -> None:

@@ -109,9 +109,9 @@ class OnlineSweep:
     def complete(self, op: Op) -> None:
         """Records that an operation ended as ok, fail or info. Raises `CannotCheckOnlineError`."""
         raise_if_not_checkable_online(self._model, op)
-        # An operation that has not ended for a long time is presumed to be indeterminate. If it ends as ok or fail
-        # after all, the presumption was too lenient. For example, the search may have let a failed write take effect.
-        # So stop checking this object live. It is checked again with the complete history.
+        # If an operation runs for too long, the search stops waiting and treats it as indeterminate. If it then ends as
+        # ok or fail after all, the search may have missed a violation. For example, it may have let a failed write take
+        # effect. So give up on the incremental check. These operations are checked again once the history is complete.
         if op.invoked in self._presumed_info_ops:
             self._presumed_info_ops.remove(op.invoked)
             if op.returned is not None:
@@ -137,18 +137,18 @@ class OnlineSweep:
             if self._waiting_events[0][0] >= self.processed_until:
                 if len(self._waiting_events) < _MAX_WAITING_EVENTS:
                     break
-                # Too many events are waiting for the oldest running operation, which may never end. Unblock the search
-                # by treating that operation as indeterminate. That allows every outcome that the operation may still
-                # have, so any violation found is real.
+                # The search is waiting for the result of the oldest running operation, and too many events have piled
+                # up. That operation may never end, so treat it as indeterminate and move on. This cannot cause a false
+                # alarm, because an indeterminate operation may either take effect or not.
                 oldest = self._running_ops.pop(self.processed_until)
                 self._presumed_info_ops.add(oldest.invoked)
                 self._enqueue_events(oldest)
                 continue
             _, is_return, op = heapq.heappop(self._waiting_events)
             if is_return:
-                # The search lags behind the history, so it knows each operation's result from the invocation on. For
-                # example, it knows which element a dequeue will return. So it may report a real violation a few events
-                # before the history itself shows the violation.
+                # A violation found here is real, but it may be reported a few events early. The reason is that the
+                # search already knows the results of the operations that are still running at this event. For example,
+                # it knows which element a running dequeue is going to return.
                 if not self._process_return(op):
                     return op
             elif op.returned is None:

@@ -2,9 +2,9 @@
 
 There are two rules (reductions 5 and 6 in `encode_operations_as_integers.py`):
 
-- An indeterminate operation is dropped if nothing can have seen its effect. For example, a timed-out write(5) is
+- An indeterminate operation is dropped if nothing can have seen its effect. For example, an indeterminate write(5) is
   dropped if no read or cas expects 5.
-- An indeterminate operation is treated as completed if it must have taken effect. For example, a timed-out write(5)
+- An indeterminate operation is treated as completed if it must have taken effect. For example, a write(5)
   took effect if a read returned 5 and there is no other source of 5.
 
 The rules are repeated until nothing changes, because one decision can lead to another. For example, once cas(1, 2) is
@@ -56,11 +56,11 @@ def resolve_indeterminate_operations(arrays: ProblemArrays) -> ProblemArrays | R
     producer_counts[arrays.initial_state] += 1
     dropped: list[Int64Array] = []
     while len(info_ops):
-        # Call a value *needed* if a completed operation saw it, or if an indeterminate cas could turn it into a needed
-        # value. Drop each indeterminate operation that does not write a needed value.
+        # Drop each indeterminate operation whose value nothing needs. A value is needed if a completed read or cas saw
+        # it. The need also passes backward through an indeterminate cas: if 2 is needed, cas(1, 2) makes 1 needed.
         #
-        # This never changes the verdict. To see why, delete the dropped operations from a valid linearization. Each
-        # remaining read or cas expects a needed value, so the update that wrote that value is still there.
+        # This never changes the verdict. Every read or cas that remains expects a needed value, and no write of a
+        # needed value is dropped. So a valid linearization stays valid without the dropped operations.
         is_observable = _observable_states(arrays, observations, info_ops)[arrays.produces[info_ops]]
         dropped.append(info_ops[~is_observable])
         np.subtract.at(producer_counts, arrays.produces[info_ops[~is_observable]], 1)
@@ -69,9 +69,9 @@ def resolve_indeterminate_operations(arrays: ProblemArrays) -> ProblemArrays | R
         # An indeterminate operation must have taken effect if it is the only source of a value that a completed read or
         # cas saw. (The initial value counts as a source too.)
         #
-        # For example, a timed-out write(5) is the only source of 5, and the first read of 5 returns at event 10. Then
-        # treat the write as if it had returned at event 10. If the write was invoked after event 10, the history is
-        # invalid.
+        # For example, an indeterminate write(5) is the only source of 5, and the first read of 5 returns at event 10.
+        # Then treat the write as if it had returned at event 10. If the write was invoked after event 10, the history
+        # is invalid.
         produced = arrays.produces[info_ops]
         is_forced = (producer_counts[produced] == 1) & (observations.first_return[produced] != NEVER)
         if not is_forced.any():
@@ -107,7 +107,7 @@ def _observable_states(arrays: ProblemArrays, observations: _Observations, info_
     These are the values that completed operations saw, and the values from which indeterminate cas operations could
     lead to them.
 
-    For example, write(1) and cas(1, 2) both time out, and a read returns 2. The mask then has both 2 and 1. No read
+    For example, write(1) and cas(1, 2) are indeterminate, and a read returns 2. The mask then has both 2 and 1. No read
     returned 1, but the cas needed the 1 to produce the 2.
     """
     is_observable: BoolArray = observations.first_return != NEVER

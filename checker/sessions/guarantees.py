@@ -73,16 +73,15 @@ def summarize_guarantees(
 ) -> dict[str, Any]:
     """Builds the report on which session guarantees still held in a non-linearizable history (`Verdict.promises`).
 
-    Only the invalid objects are examined, because a linearizable object satisfies every guarantee. `lost` maps a key to
-    the event index at which one of its updates was permanently lost.
+    Only the keys that are not linearizable (`invalid_objects`) are examined, because linearizability implies every
+    guarantee. If a key permanently lost an update, `lost[key]` is the event index at which that happened.
 
     The report has these fields:
-
-    - `sessions` defines what a session is.
+    - `sessions` is a fixed text that explains the term "session".
     - `guarantees` has an entry for each guarantee. `holds` is true, false, or null if undecided. `because` gives the
       reason, and `operations` lists the evidence for a violation.
-    - `stale_reads` is null if staleness could not be determined. Otherwise `count` is the number of stale reads,
-      and `worst` describes the stalest ones. `events` lists the event indices at which stale reads were invoked.
+    - `stale_reads` is null if staleness could not be determined. Otherwise `count` is the number of stale reads, and
+      `worst` describes the stalest ones. `events` lists the event indices at which stale reads were invoked.
     - `sentence` is a summary in English. It is empty if nothing is known.
     """
     objects = [

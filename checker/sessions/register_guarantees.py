@@ -2,16 +2,17 @@
 
 This works only if every value that was read was written exactly once.
 
-Each guarantee demands that certain writes come before others. For example, if a client writes 1 and then reads 2,
-read-your-writes demands that 1 was written before 2. A guarantee holds if one order of all updates meets the demands of
-every client. That order must also follow two rules:
+For each guarantee, the check looks for one order of all updates that suits every client. For example, a client writes 1
+and then reads 2. Read-your-writes then requires that 1 was written before 2.
 
-- It respects real time. An update that has returned, or whose value a read has returned, comes before every update that
-  is invoked later. Reads themselves may return old values.
+The order must also follow two general rules:
+
+- Updates respect real time, although reads may return old values. If write(1) returns before write(2) is invoked, 1
+  comes before 2. The same is true if a read returns 1 before write(2) is invoked.
 - Each cas comes directly after the update whose value it replaced. So a chain such as write(1), cas(1, 2), cas(2, 3)
   stays together. The code calls such a chain a *block*.
 
-Such an order exists exactly if the demands and the rules form no cycle. A history can have a million operations, so the
+The guarantee holds exactly if all these requirements form no cycle. A history can have a million operations, so the
 work is done on NumPy arrays.
 """
 
@@ -90,8 +91,8 @@ class _Versions(NamedTuple):
     by_state: Int64Array
     # The next two fields have one entry per block, which is a chain of updates such as write(1), cas(1, 2).
     spans: _BlockSpans
-    # A first guess at the order of the blocks, based on their times. A block is a write and the cas operations that
-    # build on it. `rank[b]` is the position of block b in the guessed order.
+    # A chain of updates such as write(1), cas(1, 2) is called a block. Sorting the blocks by time gives a first guess
+    # at the order in which they took effect. `rank[b]` is the position of block b in that order.
     rank: Int64Array
     # True if the updates alone have a legal order that respects real time. Stale reads do not make this False.
     respects_real_time: bool
@@ -267,24 +268,25 @@ def _tighten_effect_deadlines(
 ) -> tuple[Int64Array, bool]:
     """Narrows down when each update took effect, using the cas operations that followed it.
 
-    For example, in the chain write(1), cas(1, 2), suppose that the cas took effect by event 10. Then the write did too.
-    `updates` must list the chains one after another, each in its own order.
+    For example, write(1), cas(1, 2) is a chain: each update replaces the value of the previous one. If the cas took
+    effect by event 10, then so did the write.
 
-    Returns two things:
+    `updates` must be sorted by chain, and then by position within the chain.
 
-    - for each update, the event index by which it must have taken effect, and
-    - whether the order of every chain agrees with real time.
+    Returns the event index by which each update must have taken effect. Also returns False if the order of some chain
+    contradicts real time, and True otherwise.
     """
-    # The running maximum and minimum below must restart at each block (a write and the cas operations that build on
-    # it). NumPy cannot restart them. So shift each block's numbers above all those of the previous block. The maximum
-    # runs forward and the minimum runs backward, so neither carries over from one block to the next.
+    # We need a running maximum within each chain of updates, but NumPy can compute one only over the whole array. So
+    # add an offset per chain: for example, 100 to the first chain's event indices and 200 to the second's. Each chain
+    # then has higher numbers than all earlier chains, so the maximum starts afresh. The same trick works for the
+    # running minimum further down, which goes through the array backward.
     limit = 2 + int(max(ops.invoked.max(initial=0), ops.returned[ops.returned != NEVER].max(initial=0)))
     offset = block[updates] * limit
     latest_invocation = np.maximum.accumulate(ops.invoked[updates] + offset) - offset
     # In the chain write(1), cas(1, 2), the cas cannot take effect until both the write and the cas have been invoked.
     is_consistent = not (end[updates] < latest_invocation).any()
-    # The offsets are meant to keep the numbers of different blocks apart, but NEVER is too large for that. So replace
-    # NEVER with a number just above all real event indices, and restore it afterwards.
+    # Each chain of updates is shifted into its own range of `limit` numbers. NEVER is a huge number that would not fit
+    # into that range. So replace it with the highest number that fits, and restore it afterwards.
     stand_in_for_never = limit - 1
     shifted_ends = np.minimum(end[updates], stand_in_for_never) + offset
     tightened = np.minimum.accumulate(shifted_ends[::-1])[::-1] - offset
@@ -297,8 +299,8 @@ def _can_order_blocks(spans: _BlockSpans, rank: Int64Array, edges: Int64Array) -
     A chain of updates such as write(1), cas(1, 2) must stay together, and is called a block. A row (a, b) of `edges`
     demands that block a comes before block b.
 
-    `rank` is a guess at the order of the blocks. To save time, only the parts where the guess is wrong are sorted
-    topologically. There are no such parts in a linearizable history, and few in a history with few faults.
+    A full topological sort would be slow. So this starts from a guessed order, `rank`, and sorts only the parts that
+    break a constraint. In a linearizable history there are no such parts, and usually there are few.
     """
     backward_edges = edges[rank[edges[:, 0]] > rank[edges[:, 1]]]
     # `rank` is a guess at the order of the writes. Find the places where it contradicts real time: it puts write A
@@ -310,11 +312,12 @@ def _can_order_blocks(spans: _BlockSpans, rank: Int64Array, edges: Int64Array) -
     if not len(backward_edges) and not has_backward_time_edge.any():
         return True
 
-    # `rank` is a guessed order of the writes, and some constraints point backward in that order. For example, the write
-    # at position 7 may have to precede the write at position 3. Then positions 3 to 7 must be checked for a cycle.
+    # Find the parts of the guessed order (`rank`) that could contain a cycle. Suppose that the write at position 7 must
+    # precede the write at position 3. This constraint points backward, so mark positions 3 to 7. Do the same for every
+    # backward constraint.
     #
-    # Positions outside all of these ranges can be skipped. A cycle must get from its highest position back to its
-    # lowest, and only backward constraints lead that way. So their ranges cover the whole cycle.
+    # Only marked positions can be on a cycle. A cycle has to get from its highest position back to its lowest. It can
+    # do so only along backward constraints, and those mark every position on the way.
     range_starts = np.concatenate([rank[backward_edges[:, 1]], rank[has_backward_time_edge]])
     range_ends = np.concatenate([rank[backward_edges[:, 0]], max_predecessor_rank[has_backward_time_edge]])
     coverage_changes = np.zeros(len(rank) + 1, np.int64)
@@ -364,12 +367,12 @@ class _SessionAccesses:
         previous_write = np.maximum.accumulate(np.where(self._is_write, np.arange(len(self._op_index)), -1))[reads]
         next_write = np.append(writes, -1)[np.searchsorted(writes, reads)]
         spans = self._versions.spans
-        # Real time already puts a session's writes in order, so a check of "monotonic writes" must not assume real-time
-        # order. Pretend that all writes are concurrent. Only cas operations then reveal their order: cas(1, 2) shows
-        # that 1 came before 2.
+        # "Monotonic writes" requires a session's writes to take effect in the order in which they were sent. Assuming
+        # real-time order would take that for granted. So pretend that all writes are concurrent. Only cas operations
+        # then reveal their order: cas(1, 2) shows that 1 came before 2.
         #
-        # Reads cannot show that writes were reordered. A client may read a newer value and then an older one simply
-        # because it switched to a stale replica. That violates only "monotonic reads".
+        # Reads are no evidence here. A client may read 2 and then 1 simply because it switched to a stale replica. That
+        # violates only "monotonic reads".
         is_initial = np.arange(len(spans.ends)) == 0
         timeless_spans = _BlockSpans(
             ends=np.where(is_initial, BEFORE_ALL - 1, NEVER), starts=np.where(is_initial, BEFORE_ALL - 1, BEFORE_ALL)
@@ -438,8 +441,8 @@ def _assign_sessions(process: Int64Array, is_indeterminate: BoolArray) -> Int64A
     The sessions must match those of `split_into_sessions`, which does the same job without NumPy.
     """
     by_process = np.argsort(process, kind="stable")
-    # Each indeterminate operation ends a session. So a running count of indeterminate operations tells the sessions of
-    # one process apart.
+    # A process starts a new session after each indeterminate operation. So two of its operations are in the same
+    # session exactly if the same number of indeterminate operations came before them.
     earlier_indeterminate = np.zeros(len(process), np.int64)
     earlier_indeterminate[by_process] = np.cumsum(is_indeterminate[by_process]) - is_indeterminate[by_process]
     return np.unique(process, return_inverse=True)[1] * (len(process) + 1) + earlier_indeterminate
@@ -494,8 +497,8 @@ def _measure_stale_reads(
     initial = len(ops.rows)
     updates = np.flatnonzero(versions.is_version[:initial])
     update_starts, update_ends = ops.invoked[updates], versions.end[updates]
-    # A read may also have missed indeterminate updates whose values nobody read. So the upper bound on staleness counts
-    # every indeterminate update as if it had taken effect.
+    # List every update that a read could have missed, for the upper bound on staleness. This includes indeterminate
+    # updates whose values nobody read, because they may still have taken effect.
     candidates = np.flatnonzero(ops.produces != NONE)
     candidate_starts = ops.invoked[candidates]
     candidate_ends = np.where(versions.is_version[candidates], versions.end[candidates], NEVER)
@@ -510,9 +513,9 @@ def _measure_stale_reads(
         is_possibly_missed = (
             (candidate_starts < (op.returned or 0)) & (candidate_ends >= written_at) & (candidate_starts != written_at)
         )
-        # To get an upper bound on staleness, find the earliest time at which the read's value could have been
-        # overwritten. By then, two operations must have been invoked: the write of that value, and some update that the
-        # read may have missed. So take the later of the two invocations.
+        # The earlier the read's value was overwritten, the staler the read is. So the upper bound on staleness uses the
+        # earliest possible time. For example, the read returned 1 and may have missed write(2). The 1 cannot have been
+        # overwritten until both write(1) and write(2) were invoked, so take the later of those two invocations.
         earliest = int(candidates[is_possibly_missed][0])
         if version != initial:
             earliest = max(earliest, version)

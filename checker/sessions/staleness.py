@@ -53,8 +53,8 @@ class StaleRead(msgspec.Struct, frozen=True):
 class StaleReads(NamedTuple):
     """Summarizes the stale reads of one key: how many there were, and which were the worst.
 
-    `events` lists the event indices at which stale reads were invoked, not only the worst ones. Reads that were
-    recorded without an index are left out.
+    `events` holds the event index at which each stale read was invoked, for up to `MAX_LISTED_EVENTS` reads. A read is
+    left out if the history records no index for it.
     """
 
     read_count: int
@@ -136,10 +136,12 @@ def _find_stale_prefixes(
 def _find_stale_divergent_reads(
     reads: Sequence[Op], lists: ElementsByRead, appends: Sequence[_EffectiveAppend]
 ) -> list[_StaleListRead]:
-    """Finds the stale reads of a list in the slow case, where reads disagree on the order of the elements.
+    """Finds the stale reads of a list when the reads disagree on the order of the elements.
 
-    Only a read that is a prefix of another read can count as stale. For example, [1] can be a stale version of [1, 2],
-    but [2] cannot. This case is slow because each read must be compared with all appends.
+    A stale read shows an earlier state of the list, so it must be a prefix of some other read. For example, [1] can be
+    an earlier state of [1, 2], but [2] cannot.
+
+    This is slow, because each read must be compared with all appends.
     """
     prefixes = _find_proper_prefixes(set(lists.values()))
     earliest_end = min((append.end for append in appends), default=NEVER)
@@ -202,12 +204,12 @@ def _measure_staleness(read: _StaleListRead, appends: Sequence[_EffectiveAppend]
     missing = [append for append in appends if append.element not in present]
     certain_count = sum(1 for append in missing if append.end < op.invoked)
     possibly_missed = [append for append in missing if append.invoked < _return_position(op)]
-    # To get an upper bound on staleness, find the earliest time at which the read's result could have become outdated.
-    # For example, a read returned [1, 2] and missed 3. That result cannot be outdated until the appends of both 2 and 3
-    # have been invoked.
+    # The upper bound on staleness uses the earliest time at which the read's result could have become outdated. For
+    # example, a read returned [1, 2] and missed 3. The list had to become [1, 2] first, and then 3 had to be appended.
+    # So take the later of two invocations: that of append(2) and that of append(3).
     #
-    # There is one exception. If the append of 2 began after 3 had taken effect, only the append of 3 counts. A result
-    # that has 2 without 3 then shows lost data rather than a delay.
+    # But ignore append(2) if it began after append(3) had already taken effect. Reading 2 without 3 then means that 3
+    # was lost, not that the read was behind.
     included = (append for append in appends if append.element in present and append.invoked < first_missed.end)
     earliest = min(possibly_missed, key=lambda append: append.invoked)
     newest_included = max(included, key=lambda append: append.invoked, default=None)

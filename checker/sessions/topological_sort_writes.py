@@ -20,8 +20,8 @@ def can_order_version_blocks(ends: Sequence[int], starts: Sequence[int], edges: 
         if source != target:
             in_degree[target] += 1
             successors.setdefault(source, []).append(target)
-    # When the sort outputs a block of writes, it only marks the block in `is_removed`. The block may stay in `by_end`
-    # and `ready`, and is skipped when it comes up.
+    # `by_end` and `ready` hold the groups of writes (blocks) that are still to be sorted. Deleting from their middle
+    # would be slow. So a sorted block is only marked in `is_removed`, and is discarded once it reaches the top.
     by_end = sorted(range(len(ends)), key=ends.__getitem__, reverse=True)  # a stack, with the earliest end on top
     # A heap of the blocks of writes that have no remaining predecessor in `edges`, with the earliest start on top.
     ready = [(starts[block], block) for block in by_end if not in_degree[block]]
@@ -35,9 +35,11 @@ def can_order_version_blocks(ends: Sequence[int], starts: Sequence[int], edges: 
             by_end.pop()
         while ready and is_removed[ready[0][1]]:
             heappop(ready)
-        # Choose the next block of writes. Real time lets a block go next only if no other remaining block ended before
-        # it started. So two candidates are enough: the block in `ready` that starts first, and the block that ends
-        # first.
+        # Choose the next group of writes (block). It must have no predecessor left in `edges`; `ready` holds those
+        # blocks. It must also start no later than every other remaining block ends.
+        #
+        # The earlier a block starts, the better its chances, so try the earliest in `ready`. The block that ends first
+        # gets a separate try, because it only has to start by the second earliest end.
         if ready and ready[0][1] != first_to_end and ready[0][0] <= ends[first_to_end]:
             chosen = ready[0][1]
             by_end.append(first_to_end)

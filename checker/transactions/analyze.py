@@ -146,12 +146,13 @@ def decide_consistency(
     # possible order adds edges to the graph. So the code below must search for an order that creates no forbidden
     # cycle.
     serializable_model = consistency_models.SERIALIZABLE_BY_SUFFIX[query.suffix]
-    # A list-append history whose graph has no cycle at all is serializable. It then satisfies the requested model too,
-    # so the search can be skipped.
+    # Skip the search for an order of the writes if a list-append history has no dependency cycle at all. Such a history
+    # is serializable, so it satisfies the requested model too. (Process and real-time edges count only if the requested
+    # model uses them.)
     #
-    # No forbidden cycle was found above. So if the requested model forbids all cycles (G2-item), the graph has none.
-    # The graph also has none if no anomaly violates serializability. Process and real-time edges count only if the
-    # requested model uses them.
+    # We know that there is no cycle in two cases:
+    # - The requested model forbids every cycle (G2-item), and the check above found nothing forbidden.
+    # - None of the anomalies that were found violates serializability.
     if findings.is_list_append and (
         query.cycle_kind == G2_ITEM or not _forbids_any_anomaly(serializable_model, counts)
     ):
@@ -269,8 +270,8 @@ def _select_cycle(analysis: TransactionAnalysis, violations: list[str]) -> Cycle
 def _find_stale_reader(analysis: TransactionAnalysis, cycle: Cycle | None, txns: list[int]) -> int:
     """Chooses the transaction among `txns` that the report blames, preferably one that read an outdated value.
 
-    An rw edge in the dependency cycle leads from such a reader to the write that it missed. If no rw edge starts in
-    `txns`, this returns the last of `txns`.
+    An anti-dependency (rw) edge leads from a reader to a write that the reader missed. So this returns the first of
+    `txns` in the cycle that has an outgoing rw edge. If there is none, it returns the last of `txns`.
     """
     if analysis.refutation and analysis.refutation.proof:
         cycle = analysis.refutation.proof[0].cycle

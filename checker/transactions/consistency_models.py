@@ -125,8 +125,8 @@ _IMPLIED_ANOMALIES: dict[str, tuple[str, ...]] = {
     "dirty-update": ("G1a",),
     "future-read": ("G1c",),  # A transaction that reads its own later write depends on itself.
     "lost-update": ("G2-item",),
-    # A lost write looks the same as a write that still exists, but that every later read missed because it was stale.
-    # Only consistency models with real-time order forbid stale reads, so only they forbid a lost write.
+    # Clients cannot tell whether a write was lost, or whether all later reads were merely stale. So a lost write
+    # violates only the consistency models that forbid stale reads, which are those with real-time order.
     LOST_WRITE: ("G-single-realtime",),
 }
 """Maps an anomaly to those that it implies. A model that forbids an implied anomaly also forbids the original one.
@@ -156,9 +156,11 @@ class OrderQuery(NamedTuple):
     The checker needs this when it searches for an order of the writes that satisfies the model.
     """
 
-    # The mildest kind of cycle that the model forbids, such as G-single. Worse kinds, such as G0, are forbidden too.
-    # This is None if the model allows even G-single, as read committed does. The checker then does not search for an
-    # order of the writes.
+    # The mildest kind of cycle that the consistency model forbids, such as G-single. More severe kinds, such as G0, are
+    # forbidden too.
+    #
+    # This is None for a weak model that allows even G-single, such as read committed. For such a model, the order of
+    # the writes cannot affect the verdict, so the checker does not search for one.
     cycle_kind: str | None
     # Says which edges count in addition to the dependencies. "-process" adds the order of each process's transactions,
     # "-realtime" adds real-time order, and "" adds nothing.

@@ -55,9 +55,11 @@ _EDGES_PER_BUDGET_STEP = 64
 class CycleStep(msgspec.Struct, frozen=True):
     """One dependency in a cycle, from one transaction to another.
 
-    `first_mop` and `last_mop` are indices of the reads or writes (micro-operations) that cause the dependency. They can
-    differ, because the graph may store one dependency as a path of several edges (see `EdgeList.add_all_pairs`). They
-    then come from the first and the last edge of that path.
+    Usually a dependency is one edge of the graph. `first_mop` and `last_mop` are then equal: both are the index of the
+    read or write (micro-operation) that causes the edge.
+
+    To save edges, `EdgeList.add_all_pairs` stores some dependencies as longer paths. The two fields then come from the
+    first and the last edge of the path.
     """
 
     source: int
@@ -216,8 +218,9 @@ def _kinds_closed_by_real_time(graph: DependencyGraph, candidates: list[str]) ->
     if not candidates or not has_path_to_the_past(candidates[-1]):
         return []
     kinds = {kind for kind in candidates if kind != "G-nonadjacent" and has_path_to_the_past(kind)}
-    # The G-nonadjacent test is expensive. It looks for any cycle without two anti-dependency (rw) edges in a row. A G0,
-    # G1c or G-single cycle is such a cycle, so if one of those was found, the test can be skipped.
+    # The G-nonadjacent test is expensive. It passes for any cycle that does not have two anti-dependency (rw) edges in
+    # a row. G0, G1c and G-single cycles have at most one rw edge. So if one of those was found, the test would
+    # certainly pass and need not run.
     if "G-nonadjacent" in candidates and (kinds & {"G0", "G1c", "G-single"} or has_path_to_the_past("G-nonadjacent")):
         kinds.add("G-nonadjacent")
     return [kind for kind in candidates if kind in kinds]
@@ -233,21 +236,23 @@ def _find_realtime_starts(graph: DependencyGraph, kind: str) -> tuple[Ints, Ints
     Returns two arrays. The first lists every such T. The second holds, for each T, the earliest event index at which
     such a U returned.
     """
-    # It is enough to look for cycles with one real-time edge. Suppose that a cycle has two, A -> B and C -> D, named so
-    # that A returned no later than C. C returned before D began, so A did too, and A -> D is also a real-time edge.
-    # Taking that shortcut removes a real-time edge from the cycle, and this can be repeated until one is left.
+    # It is enough to look for cycles with one real-time edge, because any other cycle can be shortened to such a cycle.
     #
-    # The shortcut adds no dependency, and never puts two rw edges in a row. So the shorter cycle is of the same kind,
-    # or of a more severe one.
+    # Take a cycle with two real-time edges, A -> B and C -> D. Say that A returned before C did. C returned before D
+    # began, so A also returned before D began. So the cycle can jump straight from A to D, on one real-time edge.
+    # Repeat this until only one is left.
+    #
+    # The jump adds no dependency, and never puts two anti-dependency (rw) edges in a row. So the shorter cycle is at
+    # least as severe an anomaly as the original.
     search_graph: CsrGraph = graph
     returned = graph.completion_indices()
     base_edges = {"G0": WW, "G1c": _WW_WR, "G-single": _WW_WR}.get(kind, _DEPENDENCIES)
     if kind == "G-nonadjacent":
         search_graph = _build_nonadjacent_rw_graph(graph, 0)
         returned = np.concatenate([returned, returned])
-    # The real-time edges are never added to the graph. Instead, compute for each transaction T the earliest return
-    # among the transactions that T can reach. If that return is before T's invocation, a real-time edge closes a cycle.
-    # This takes linear time.
+    # A transaction T is on a real-time cycle if a path leads from T to a transaction that returned before T began. So
+    # for each T, find the reachable transaction that returned first, and compare its return with T's invocation. This
+    # takes linear time, and the real-time edges never have to be added to the graph.
     component, _ = search_graph.find_components(base_edges)
     order = np.argsort(component, kind="stable")
     earliest = np.full(search_graph.node_count, NEVER, np.int64)
@@ -259,8 +264,8 @@ def _find_realtime_starts(graph: DependencyGraph, kind: str) -> tuple[Ints, Ints
         numba_kernels.find_earliest_reachable_completions, columns, order, base_edges, earliest, earliest_via_rw
     )
     if kind == "G-single":
-        # A G-single cycle has exactly one anti-dependency (rw) edge. The first call computed the results for paths with
-        # no rw edge. A second call builds on those results to cover the paths with one rw edge.
+        # A G-single cycle has exactly one anti-dependency (rw) edge. So far, `find_earliest_reachable_completions` has
+        # fully covered only the paths without an rw edge. Run it again to extend those paths by one rw edge.
         run_interpreted_or_compiled(
             numba_kernels.find_earliest_reachable_completions, columns, order, base_edges, earliest, earliest_via_rw
         )
@@ -324,13 +329,14 @@ class _ComponentSearch:
         self.invoked[:txn_count] = graph.table.invoked[nodes[:txn_count]]
 
     def find_shortest_cycle(self, kind: str) -> Cycle | None:
-        """Returns a shortest cycle of this kind, or None if the search finds none.
+        """Returns a shortest dependency cycle of the anomaly `kind`, such as G1c, or None if the search finds none.
 
         Searching from every edge would take quadratic time. That is too slow, because even one stale read can create
         cycles through a large number of transactions.
 
-        So a large search works in rounds. Each round finds the shortest cycle through a few edges, and then deletes
-        those edges from the graph. The rounds grow in size, until no edge that could start a cycle is left.
+        So a large graph is searched in rounds. The first round finds the shortest cycle through one edge, and then
+        deletes that edge. The deletion may break many other cycles, whose edges then need no search. Each further round
+        does the same with four times as many edges, until none are left to try.
         """
         subgraph = self.subgraph
         pattern = _PATTERNS[kind]
@@ -339,11 +345,11 @@ class _ComponentSearch:
         starts = np.flatnonzero(subgraph.kind == pattern.first_edge)
         component, starts = _keep_edges_on_cycles(subgraph, mask, starts)
         round_size = len(starts)
-        # If the cycle could start at many edges, try them a few at a time, and delete the tried edges from the graph.
-        # First try the edges whose target began longest before their source.
+        # If there are many edges to search from, take a few at a time and delete them after their search. Begin with
+        # the edges that point furthest back in time.
         #
-        # The search for G2-item (LEADING_RW) must not delete edges. It finds only the cycles in which an
-        # anti-dependency (rw) edge follows the start edge. Other G2-item cycles may still pass through the start edge.
+        # The G2-item search (LEADING_RW) cannot delete edges. From an edge E, it finds only the cycles in which an
+        # anti-dependency (rw) edge directly follows E. Deleting E could destroy other G2-item cycles through E.
         if round_size > _MAX_STARTS_IN_ONE_ROUND and rule.mode != LEADING_RW:
             time_advance = self.invoked[subgraph.target[starts]] - self.invoked[subgraph.source[starts]]
             starts = starts[np.argsort(time_advance, kind="stable")]
@@ -406,8 +412,8 @@ class _ComponentSearch:
         the same kind or a more severe one. The search finds that cycle separately, so the figure eight can be dropped.
         """
         steps = _edges_to_steps(self.graph, [int(self.original_edges[edge]) for edge in edges])
-        # Reject a path that visits a transaction twice. The path search allows a second visit, for example if only one
-        # of the visits arrives by an anti-dependency (rw) edge.
+        # Reject a path that visits a transaction twice. Such a path can occur because the path search treats two visits
+        # as different if, for example, one arrives by an anti-dependency (rw) edge and the other does not.
         if len({step.source for step in steps}) < len(steps):
             return None
         return Cycle(classify_cycle(steps), steps)
@@ -494,10 +500,10 @@ def classify_cycle(steps: tuple[CycleStep, ...]) -> str:
 
 
 def _find_realtime_cycle(graph: DependencyGraph, kind: str, report: CycleReport, meter: BudgetMeter) -> None:
-    """Searches for a short cycle of the given kind that has one real-time edge, and adds the cycle to `report`.
+    """Searches for a short cycle that has exactly one real-time edge, and adds the cycle to `report`.
 
-    The search is skipped if `report` already has a more severe real-time cycle that implies this kind. For example,
-    there is no search for G2-item-realtime once G-single-realtime has been reported.
+    `kind` names the anomaly to look for, such as G2-item. The search is skipped if a more severe anomaly in `report`
+    already implies it. For example, once G-single-realtime has been reported, G2-item-realtime would add nothing new.
     """
     if any(f"{more_severe}-realtime" in report.counts for more_severe in _IMPLIED_BY.get(kind, ())):
         return
@@ -518,11 +524,11 @@ def _find_realtime_cycle(graph: DependencyGraph, kind: str, report: CycleReport,
     )
     path_steps = _edges_to_steps(graph, path)
     steps = (*path_steps, CycleStep(path_steps[-1].target, path_steps[0].source, REALTIME))
-    # The report counts strongly connected components, not single cycles. Each cycle here has a real-time edge, which
-    # covers the interval from one transaction's return to another's invocation.
+    # The report counts strongly connected components, so cycles that are connected must count only once. Each cycle has
+    # one real-time edge, which spans the time from one transaction's return to another's invocation.
     #
-    # If two such intervals overlap, real-time edges also lead from each cycle to the other, so both are in one
-    # component. So merge the overlapping intervals, and count those that remain.
+    # Suppose that the edges A -> B and C -> D of two cycles overlap in time. Then A -> D and C -> B are real-time edges
+    # too, and they connect the two cycles. So merge the overlapping time spans, and count what remains.
     report.add(Cycle(classify_cycle(steps), steps), _count_merged_intervals(returned, invoked))
 
 

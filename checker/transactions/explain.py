@@ -123,9 +123,9 @@ def _find_overwriting_write(findings: Findings, step: CycleStep) -> int:
     table = findings.table
     if table.kind[step.last_mop] == WRITE and table.txn[step.last_mop] == step.target:
         return step.last_mop
-    # The edge records only the read. Find the write of the transaction `step.target` that the read missed. For a
-    # register, this is the transaction's last write of the key. For a list, this is the transaction's first append that
-    # the read lacks.
+    # This is an anti-dependency (rw): a read missed a write of the transaction `step.target`. The graph stores only the
+    # read, so look up the write. For a register, it is the transaction's last write of the key. For a list, it is the
+    # transaction's first append that the read lacks.
     read = step.first_mop
     writes = table.find_mops(step.target, WRITE, int(table.key[read]))
     position = findings.append_position

@@ -74,21 +74,21 @@ class EdgeList:
     def _connect_through_auxiliary_nodes(
         self, sources: Sequence[tuple[int, int]], targets: Sequence[tuple[int, int]], kind: int
     ) -> None:
-        """Connects every source to every target with only a linear number of edges, by adding helper nodes.
+        """Adds a dependency from each source to each target except itself, using only a linear number of edges.
 
-        A path through the helper nodes counts as one dependency.
+        The edges pass through helper nodes, which are not transactions. A path through them counts as one dependency.
 
-        A single hub node would not work, because a transaction that is both a source and a target would reach itself.
-        So the helpers form two chains. If a source is also `targets[i]`, one chain leads it to `targets[:i]`, and the
-        other to `targets[i + 1 :]`. Any other source reaches all targets through the second chain.
+        One shared helper node would not work. A transaction that is both a source and a target would reach itself,
+        which would be a false cycle. So there is one helper node for each prefix of `targets`, and one for each suffix.
+        For example, if the targets are A, B, C and D, the source C points to the prefix [A, B] and to the suffix [D].
         """
         size = len(targets)
         index_of_target = {target: index for index, (target, _) in enumerate(targets)}
-        # Add the first chain of helper nodes. Node `prefix + i` leads to `targets[:i]`, so that one edge to it reaches
-        # all of those transactions. i runs from 1 to `len(targets)`.
+        # Reserve a helper node for each prefix of `targets`. The node with the number `prefix + i` has paths to the
+        # first i targets, for i from 1 to `size`. So one edge to that node replaces i separate edges.
         prefix = self.node_count - 1
-        # Add the second chain of helper nodes. Node `suffix + i` leads to `targets[i:]`, so that one edge to it reaches
-        # all of those transactions. i starts at 0.
+        # Reserve a helper node for each suffix of `targets`. The node with the number `suffix + i` has paths to all of
+        # `targets[i:]`, for i from 0 up. So a source reaches all targets with one edge to the node `suffix`.
         suffix = self.node_count + size
         self.node_count += 2 * size
         for index, (target, mop) in enumerate(targets):

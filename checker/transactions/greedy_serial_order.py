@@ -56,11 +56,11 @@ class GreedyScheduler:
         self._current_writer = [-1] * len(constraints.writers)
         self._pending_readers = [0] * len(constraints.writers)
         self._blocked_writers: list[list[int]] = [[] for _ in constraints.writers]
-        # Both heaps hold the transactions to try next, earliest first, as (event index, graph node). Entries may be
-        # outdated.
+        # Both heaps hold the transactions to try next, earliest first, as (event index, graph node). Entries are not
+        # deleted when a transaction runs or has to wait again, so each one is rechecked when it is popped.
         #
-        # A transaction moves to `_risky_heap` if placing it next in the order might block other transactions for good.
-        # That heap is used only when `_ready_heap` is empty.
+        # A transaction is risky if running it now might be a dead end, because its readers may not be able to run next.
+        # `_risky_heap` holds those transactions, and is used only when `_ready_heap` is empty.
         self._ready_heap: list[tuple[int, int]] = []
         self._risky_heap: list[tuple[int, int]] = []
 
@@ -109,13 +109,13 @@ class GreedyScheduler:
         return False
 
     def _find_delayed_readers(self, node: int) -> list[tuple[int, int]]:
-        """Finds the readers of the transaction `node`'s writes that may not fit right after it in the order.
+        """Finds the transactions that read a write of the transaction `node`, but may be unable to run right after it.
 
-        Returns a list of (key, reader) pairs. These readers can block the search, because nothing may overwrite a value
-        until all of its readers are placed.
+        Returns (key, reader) pairs. Such a reader can make the search get stuck, because nothing may overwrite the key
+        until the reader has run.
 
-        A reader may be delayed for two reasons. It may also depend on another transaction. Or it may write a value, and
-        so have to wait for the readers of the old value.
+        A reader may have to wait for two reasons. It may depend on a second transaction besides `node`. Or it may write
+        a key itself, and must then wait until the readers of that key's old value have run.
         """
         return [
             (key, reader)
@@ -163,9 +163,9 @@ class GreedyScheduler:
         self._has_run[node] = True
         for key in self._keys_read[node]:
             self._pending_readers[key] -= 1
-            # A transaction that wants to overwrite a value is blocked until all other readers of the value have run.
-            # Unblock these writers as soon as at most one reader is left, because that reader may itself be one of the
-            # writers.
+            # A transaction may overwrite a value only after all other readers of the value have run. Retry the waiting
+            # writers when one reader is left, not just when none is. That last reader may be a waiting writer itself,
+            # and would otherwise wait for its own read forever.
             if self._pending_readers[key] <= 1:
                 self._mark_ready(self._blocked_writers[key])
                 self._blocked_writers[key] = []
@@ -177,8 +177,8 @@ class GreedyScheduler:
             if not self._pending_predecessors[successor]:
                 heappush(self._ready_heap, (self._time_hints[successor], successor))
             elif self._pending_predecessors[successor] == 1:
-                # `successor` now waits for only one transaction, T. A transaction is postponed as risky while one of
-                # its readers also waits for other transactions. That reason may no longer apply to T, so try T again.
+                # `successor` now waits for only one transaction, T. Perhaps T was postponed because `successor` reads
+                # from T and could not have run right after T. That obstacle may be gone now, so try T again.
                 self._mark_ready([other for other in self._predecessors[successor] if self._is_risky[other]])
 
     def _mark_ready(self, nodes: list[int]) -> None:

@@ -63,13 +63,14 @@ class Findings:
         # True for each transaction that is known to have committed.
         # An indeterminate transaction starts as False, and becomes True if some read turns out to have seen its writes.
         self.committed: Ints = table.status == COMMITTED
-        # For each append, the position of the appended element, or -1 if no read returned the element. Within one list,
-        # a lower position means an earlier append. This is None unless the history is a list-append history.
+        # For each append, a number that sorts it among the appends to the same list: the earlier append has the lower
+        # number. The number is -1 if no read returned the element. This is None unless the history is a list-append
+        # history.
         self.append_position: Ints | None = None
         # Explains why dependencies cannot be inferred, for example because a value was written twice. Otherwise None.
         self.malformed_reason: str | None = None
-        # A callback that prepares the search for a valid order of the writes.
-        # It is None unless the order of some writes is unknown and could affect the verdict.
+        # A function that collects what is known about the reads and writes, as input for `version_order_search.py`. It
+        # is None unless the order of some writes is unknown and could affect the verdict.
         self.build_order_facts: Callable[[], OrderFacts] | None = None
 
     @property

@@ -78,8 +78,9 @@ class ListVersions:
             numba_kernels.compare_reads_with_longest_read, *columns, self.longest_read, self.mismatch
         )
         self.is_consistent[table.key[self.mismatch >= 0]] = False
-        # Mark the keys whose longest read contains an element twice. `self.position` stores only one index for each
-        # appended element. So an element is a duplicate if it also occurs at another index.
+        # Mark the keys whose longest read contains an element twice. To find those, look up the append of each element,
+        # and then the index that `self.position` stores for that append. An element that occurs twice has two indices,
+        # and only one of them can match.
         positions = np.flatnonzero(self.writer >= 0)
         duplicates = positions[self.position[self.writer[positions]] != positions]
         self.is_consistent[self.key[duplicates]] = False
@@ -102,8 +103,8 @@ class ListVersions:
     def end_positions(self, reads: Ints) -> Ints:
         """Returns, for each read, the index in `self.value` just after the read's last element.
 
-        `self.value` holds the longest read of every key, back to back. So this works only for reads that are a prefix
-        of the longest read of their key.
+        `self.value` holds only the longest read of each key. The result is the start of that longest read, plus the
+        length of the given read. So each of `reads` must be a prefix of the longest read of its key.
         """
         return self.first[self.table.key[reads]] + self.table.length[reads]
 
@@ -289,8 +290,8 @@ def _incompatible_order_example(versions: ListVersions, read: int) -> AnomalyExa
 def _report_aborted_appends(findings: Findings, versions: ListVersions) -> None:
     """Reports the anomalies in which an aborted transaction's element shows up in a list.
 
-    For example, the append of 1 aborts, but a read returns [1, 2]. That read is an aborted read (G1a). If the append of
-    2 committed, it is a dirty update, because it built on aborted data.
+    For example, the append of 1 aborts, the append of 2 commits, and a read returns [1, 2]. The read is an aborted read
+    (G1a). The append of 2 is a dirty update, because it built on aborted data.
 
     A key is skipped if its reads disagree on the order, or contain elements that are repeated or were never appended.
     """
@@ -363,9 +364,10 @@ def _intermediate_read_example(table: TransactionTable, read: int, append: int) 
 
 
 def _next_committed_positions(findings: Findings, versions: ListVersions) -> Ints:
-    """For each list element, finds the first element at or after it that a committed transaction appended.
+    """Maps each index in `versions.value` to the index of the next committed element, or to `NEVER` if there is none.
 
-    The result holds indices into `versions.value`, or `NEVER` if there is no such element.
+    A committed element maps to itself. For example, if only the middle one of three elements was committed, the result
+    is [1, 1, NEVER].
 
     `versions.value` holds the lists of all keys back to back. So the element found may belong to another key, and
     callers must check for that.
@@ -476,13 +478,13 @@ def _group_by_key(table: TransactionTable, mops: Ints) -> dict[int, list[tuple[i
 
 
 def _add_assumed_edges(findings: Findings, versions: ListVersions, assumed_order: VersionOrder) -> list[WriteOrder]:
-    """Adds write-write edges between the appends that were never read, and returns the pairs that were ordered.
+    """Orders the appends that no read returned, using assumptions about the store, and adds write-write edges for them.
 
-    The caller derives `assumed_order` from assumptions about the store. For example, if each key is assumed to be
-    linearizable, appends take effect in real-time order.
+    For example, if each key is assumed to be linearizable, appends take effect in real-time order. The caller passes
+    the resulting order of each key's elements as `assumed_order`. Returns the pairs of writes that got an edge.
 
-    If the assumed order contradicts the reads of a key, the key gets no edges. The contradiction is reported as the
-    anomaly "cyclic-versions".
+    `assumed_order` also covers elements that were read, so the reads may contradict it. Such a key gets no edges, and
+    is reported as the anomaly "cyclic-versions".
     """
     table = findings.table
     unread_appends: dict[tuple[int, int], int] = {}

@@ -73,21 +73,21 @@ def _find_missing_write(operations: list[Op], read: Op, *, of_lists: bool) -> Op
 
 
 def _find_external_reads_and_writes(table: TransactionTable, *, of_lists: bool) -> tuple[Ints, Ints]:
-    """Returns the indices of the reads and of the writes that matter outside their own transaction.
+    """Returns the indices of the reads and of the writes through which transactions interact with each other.
 
-    A write matters if other transactions can see it. They can see every append to a list, but only a transaction's last
-    write of a register.
+    The writes are those that other transactions can see: every append to a list, but only a transaction's last write of
+    a register.
 
-    A read matters if its transaction committed, with one exception. If a transaction makes a write that matters and
-    then reads the same key, the read is left out. Its result only reflects that write.
+    The reads are those of committed transactions. A read is left out if it follows one of these writes in the same
+    transaction and on the same key. It would only show the transaction's own write.
     """
     txn_key_pairs = table.txn.astype(np.int64) << 32 | table.key
     writes = np.flatnonzero(table.kind == WRITE)
     if not of_lists:
         writes = _last_per_group(txn_key_pairs, writes)
     reads = np.flatnonzero((table.kind != WRITE) & (table.status[table.txn] == COMMITTED))
-    # Drop each read that follows one of `writes` in the same transaction and on the same key. If the transaction has no
-    # such write, the lookup returns the index -1. So NEVER is added as a last entry, which keeps the read.
+    # For each read, find its transaction's first entry in `writes` for the same key. Keep the read only if it comes
+    # before that write. If there is no such write, the index -1 selects the appended NEVER, which is after every read.
     first_write_in_txn = np.append(writes, NEVER)[_find_first_occurrences(txn_key_pairs[writes], txn_key_pairs[reads])]
     return reads[first_write_in_txn > reads], writes
 

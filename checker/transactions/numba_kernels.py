@@ -39,11 +39,11 @@ SINGLE_RW = 1
 # A path may not contain two anti-dependency (rw) edges in a row. The search sets `state` to 1 after an rw edge, and
 # back to 0 after any other dependency.
 NONADJACENT_RW = 2
-# A path must start with an anti-dependency (rw) edge, and may contain more of them. The search sets `state` to 1 after
-# the first edge.
+# In the mode LEADING_RW, a path must start with an anti-dependency (rw) edge, and may contain more of them. The flag
+# `state` changes from 0 to 1 once the path has taken that first edge.
 #
-# This mode finds G2-item cycles, which have two rw edges in a row. The caller picks an rw edge from A to B, and
-# searches for a path from B back to A.
+# This finds G2-item cycles, which have two rw edges in a row. The caller picks an rw edge from A to B, and searches for
+# a path from B back to A. The path's first edge is then the second rw edge in a row.
 LEADING_RW = 3
 
 # These constants are indices into `SearchBuffers.counters`.
@@ -92,7 +92,8 @@ class GraphColumns(NamedTuple):
     `component` holds each node's strongly connected component. `returned` holds the event index at which each
     transaction completed.
 
-    `find_shortest_path` treats the first `len(returned)` nodes as transactions, and all later nodes as helper nodes.
+    `find_shortest_path` takes the first `len(returned)` nodes to be the transactions. Any further nodes only connect
+    many transactions to many others with fewer edges.
     """
 
     first_edge: Column
@@ -309,15 +310,14 @@ def find_strongly_connected_components(
 def find_earliest_reachable_completions(
     graph: GraphColumns, order: Column, base_edges: int, earliest: Column, earliest_via_rw: Column
 ) -> int:
-    """For each transaction T, finds the earliest completion among the transactions that can be reached from T.
+    """For each transaction T, finds the earliest event index at which a transaction reachable from T returned.
 
-    There are two outputs:
-
+    The results go into two arrays:
     - `earliest` covers the paths that use only the edge types in the bit mask `base_edges`.
     - `earliest_via_rw` covers the paths that also use exactly one anti-dependency (rw) edge.
 
-    To get `earliest_via_rw`, call this function twice. The first call completes `earliest`, and the second builds on
-    it.
+    `earliest_via_rw` is computed from the final values of `earliest`. So it is correct only after a second call with
+    the same arrays.
 
     The base edges must form no cycle, and `order` must list the transactions in reverse topological order.
     """
@@ -363,8 +363,8 @@ def get_path_state_after_edge(kind: int, state: int, mode: int, base_edges: int)
 #
 # The search from `starts[i]` can succeed in two ways:
 # - It reaches the node `goals[i]`.
-# - It reaches a transaction that returned before the event index `limits[i]`. If the limit is the start's invocation, a
-#   real-time edge leads from that transaction back to the start, and closes a cycle.
+# - It reaches a transaction that returned before the event index `limits[i]`. Callers use this to find a path to a
+#   transaction that returned before `starts[i]` began. A real-time edge turns such a path into a cycle.
 #
 # Each search stays within one strongly connected component, and stops once it cannot beat the best path so far.
 def find_shortest_path(
@@ -410,8 +410,8 @@ def find_shortest_path(
                     if is_end and rule.accepting_states >> state & 1:
                         end = successor
                         break
-                    # Helper nodes are not transactions, so an edge that leaves a helper node has length 0. The node at
-                    # the end of such an edge therefore stays in the current level of the breadth-first search.
+                    # A path's length counts only the edges that leave a transaction. Other nodes merely pass a
+                    # dependency on, so their successors stay in the current level of the breadth-first search.
                     if node >= txn_count:
                         queue[queue_size] = successor
                         queue_size += 1

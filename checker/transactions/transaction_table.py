@@ -299,8 +299,8 @@ def _fill_transaction_columns(table: TransactionTable) -> None:
         table.returned = np.array([NEVER if op.returned is None else op.returned for op in operations], np.int64)
         table.process = np.array([numbers.setdefault(op.process, len(numbers)) for op in operations], np.int64)
     table.process = _split_into_sessions(table.process, table.status)
-    # Keep the return position only for committed transactions, so that real time orders nothing after the others. An
-    # indeterminate transaction may take effect after its info event, and a failed transaction never takes effect.
+    # Treat only committed transactions as having returned, because only they are sure to precede the transactions that
+    # begin later. An indeterminate transaction may take effect after its info event, and a failed one never does.
     table.returned = np.where(table.status == COMMITTED, table.returned, NEVER)
 
 
@@ -389,8 +389,8 @@ def _store_revisions(
         if len(table.length) and isinstance(value, list | tuple):
             value = value[-1] if value else None
         key_code = key_codes.get(freeze(key))
-        # Skip a key that has no ID, because it has no writes to put in order. This happens if the key appears only in
-        # reads of uncommitted transactions, and such reads are not encoded.
+        # The table leaves out the reads of uncommitted transactions. A key that appears only in such reads therefore
+        # has no ID. Nothing wrote that key, so there is nothing to put in order.
         if key_code is None:
             continue
         value_code = int(encoder.encode([value])[0])

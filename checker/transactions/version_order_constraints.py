@@ -104,17 +104,17 @@ class OrderConstraints:
     def __init__(self, facts: OrderFacts, cycle_kind: str, suffix: str) -> None:
         table = facts.table
         txns = facts.transactions()
-        # For snapshot isolation, each transaction is split into two nodes. Its begin node does the reads, and its
-        # commit node does the writes. Snapshot isolation holds exactly if these nodes can be put in a serial order.
-        # (`_add_write_locks` also keeps the writers of a key from overlapping.)
+        # For snapshot isolation, split each transaction into two nodes: a begin that does the reads, and a commit that
+        # does the writes. Snapshot isolation holds exactly if these nodes have a serial order in which no two writers
+        # of a key overlap. `_add_write_locks` adds that last rule.
         #
-        # The split breaks exactly the cycles that snapshot isolation allows: those with two rw edges in a row. An rw
-        # edge leads from a begin to a commit, so a second rw edge cannot follow it. All other dependencies lead from a
-        # commit to a begin.
+        # The split removes exactly the cycles that snapshot isolation allows: those with two anti-dependency (rw) edges
+        # in a row. An rw edge leads from the reader's begin to the writer's commit. The writer's own rw edges start at
+        # its begin, so the path cannot continue with one. All other dependencies lead from a commit to a begin.
         is_split = cycle_kind == G_NONADJACENT
-        # A model that forbids only G-single and worse cycles needs no single order of all transactions. It lets
-        # different readers see the writes in different orders. A reader has to see a write only if a chain of
-        # dependencies leads from the write to the reader.
+        # Some models, such as parallel snapshot isolation, forbid G-single but allow cycles with several
+        # anti-dependency edges. Under such a model, two readers may see writes in different orders, so no serial order
+        # has to exist. A reader must see a write only if a chain of dependencies leads from the write to the reader.
         self.needs_serial_order = cycle_kind != G_SINGLE
         self._txns = txns
         self._nodes_per_txn = 2 if is_split else 1
@@ -226,9 +226,9 @@ class OrderConstraints:
                 earlier_count = bisect_left(versions, (last_invocation, INITIAL))
                 if index and earlier_count:
                     self.edges.append((chain_base + min(earlier_count, index), self._begin_node[writer]))
-                # A writer W that is later in `versions` may still have to precede `writer`. That happens if a
-                # transaction began after W's value was known to exist, but used the value from `writer`. Add an edge
-                # for each such W.
+                # Real time can also put `writer` after a writer that is sorted later in `versions`. For example,
+                # `writer` wrote 1, the other wrote 2 and returned, and then a new transaction read 1. So 2 came before
+                # 1.
                 #
                 # This loop is short. Either there are few such writers, or the loop finds a contradiction and stops.
                 for _, other_writer in versions[index + 1 : earlier_count]:
@@ -244,10 +244,11 @@ class OrderConstraints:
 
 
 def _compute_access_spans(facts: OrderFacts) -> dict[int, dict[int, tuple[int, int]]]:
-    """Finds out when each value of each key was in use.
+    """Returns two event indices for each value of each key, which let real time put the values in order.
 
-    `result[key][writer]` is a pair of event indices for the value that `writer` wrote. The first is the earliest
-    completion of any transaction that read or wrote the value. The second is the latest invocation of one.
+    `result[key][writer]` covers all transactions that read or wrote the value of `writer`. It is the pair of:
+    - their earliest return, by which the value had certainly been written, and
+    - their latest invocation, at which the value cannot have been overwritten yet.
     """
     table = facts.table
     accesses = [(key, txn, txn) for key, txn in facts.writes]

@@ -32,12 +32,13 @@ class UndecidedError(Exception):
 def find_transactions_without_valid_order(
     facts: OrderFacts, cycle_kind: str, suffix: str, meter: BudgetMeter
 ) -> OrderFacts | None:
-    """Looks for a set of transactions whose writes cannot be put in any valid order.
+    """Searches for an order of the writes that creates no forbidden dependency cycle. Returns None if there is one.
 
-    An order is valid if it creates no dependency cycle of the kind `cycle_kind`, or of a more severe kind.
+    Otherwise it returns the part of `facts` that was shown to have no such order.
 
-    Returns None if the whole history has a valid order. Raises `UndecidedError` if the history is too large to decide,
-    and `OutOfBudgetError` if the budget runs out.
+    `cycle_kind` is the mildest forbidden kind of cycle. For example, G-nonadjacent also forbids G-single, G1c and G0.
+
+    Raises `UndecidedError` if the history is too large to decide, and `OutOfBudgetError` if time or memory runs out.
     """
     stuck_txns = _schedule_greedily(facts, cycle_kind, suffix, meter)
     if not stuck_txns:
@@ -55,8 +56,9 @@ def find_transactions_without_valid_order(
 def _schedule_greedily(facts: OrderFacts, cycle_kind: str, suffix: str, meter: BudgetMeter) -> list[int]:
     """Tries to find a serial order of the transactions with a few quick attempts that never backtrack.
 
-    The first attempt aims at strict serializability, even if the consistency model is weaker. Real time then guides the
-    choices, and a strictly serializable order satisfies the weaker models too. Later attempts demand less.
+    The first attempt looks for a strictly serializable order, even if the consistency model is weaker. Such an order
+    satisfies the weaker models too, and real-time order leaves fewer choices to get wrong. If the model allows it,
+    later attempts drop real-time order, or settle for snapshot isolation.
 
     Returns [] on success, or else the transactions that the last attempt could not place.
     """
@@ -124,8 +126,9 @@ def has_valid_version_order(constraints: OrderConstraints, meter: BudgetMeter) -
         if not undecided:
             return True
         if constraints.needs_serial_order:
-            # In a serial order, later choices cannot invalidate the order of two writes without creating a cycle. So
-            # the branches below need to examine only the pairs of writes that are still undecided.
+            # Below, the search guesses the order of one pair of writes, and then checks the pairs again. If the model
+            # needs a serial order, no later guess can make an already ordered pair invalid. So only the undecided pairs
+            # need to be checked from here on.
             pairs = undecided
         key, first, second = undecided[0]
         # Try both orders of the two writes. The stack is last in, first out, so (first, second) is explored first.
@@ -195,17 +198,18 @@ class _PartialOrder:
             meter.spend(1 + len(pairs) // 8, 16 * node_count * (node_count // 8 + 32))
             if not has_changed:
                 return undecided
-            # For a serial order, `order_writes` also puts the readers of the older value before the newer write. So a
-            # decided pair of writes stays valid, and can be dropped. Weaker models do not add those edges. A later edge
-            # can then invalidate a decided pair, so all pairs must be checked again.
+            # Decide which pairs of writes to check again. Suppose that write A was put before write B. That order
+            # becomes invalid if B later turns out to precede a reader of A. In a serial order this cannot happen,
+            # because `order_writes` puts A's readers before B. Weaker models lack that rule, so they recheck all pairs.
             if self._needs_serial_order:
                 pairs = undecided
 
     def _can_precede(self, key: int, earlier: int, later: int) -> bool:
         """Checks whether the transaction `earlier` can write `key` before the transaction `later` does.
 
-        It cannot if `later` is already known to precede `earlier`. It also cannot if `later` precedes a transaction
-        that read what `earlier` wrote. That reader would have seen a value that was already overwritten.
+        Say that `earlier` writes 1 and `later` writes 2. The answer is no in two cases:
+        - `later` is already known to precede `earlier`.
+        - `later` is known to precede a transaction that read 1. That read would have returned an overwritten value.
         """
         return not self._descendants[later] & (1 << earlier | self._reader_bits[key].get(earlier, 0))
 

@@ -46,8 +46,8 @@ class Refutation:
 
     def __init__(self, findings: Findings, facts: OrderFacts, consistency_model: str, meter: BudgetMeter) -> None:
         query = consistency_models.get_forbidden_cycle_kinds(consistency_model)
-        # This assertion is for the type checker. `cycle_kind` is None only if the order of the writes cannot affect the
-        # verdict, and then nobody asks for this proof.
+        # This assertion is for the type checker. `cycle_kind` is None only for weak models such as read committed. The
+        # checker never searches for an order of the writes for those, so it never builds this proof.
         assert query.cycle_kind is not None
         core = minimize_transactions_without_valid_order(facts, query.cycle_kind, query.suffix, meter)
         self._findings = findings

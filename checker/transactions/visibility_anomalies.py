@@ -149,9 +149,9 @@ class _ReadsFromGraph:
         for read, writer in self._iter_required_writes(rule):
             if read.source is None or self._is_list_append:
                 return self._missed_write_example(read, writer, rule)
-            # By the visibility rule, this read must see the write of the transaction `writer`, or a newer write. The
-            # read returned a value from another transaction, `read.source`. So record that `writer` must precede
-            # `read.source`. If these requirements form a cycle, the rule is violated.
+            # `rule` requires this read to see the write of the transaction `writer`, or a newer one. The read returned
+            # the value of another transaction, `read.source`, so that value must be newer. Record that `writer`
+            # precedes `read.source`. If these requirements form a cycle, `rule` is violated.
             predecessors.setdefault(read.source, set()).add(writer)
             reasons.setdefault((writer, read.source), read)
         for writer, source in pairwise(_find_cycle(predecessors)):
@@ -160,12 +160,13 @@ class _ReadsFromGraph:
         return None
 
     def _iter_required_writes(self, rule: _VisibilityRule) -> Iterator[tuple[_ObservedRead, int]]:
-        """Yields (read, writer) for each read that should have seen a write of `writer`, but returned another value.
+        """Yields (read, writer) for each read that must see a write of `writer` or a newer one, but got another value.
 
-        For example, a transaction W writes x and y. A transaction that reads y from W should also see W's write of x.
-        `rule` says exactly which writes must be seen.
+        For example, one transaction writes x = 1 and y = 1, and another reads y = 1 and x = 5. Having seen y = 1, the
+        reader must see x = 1 or a newer value. So the read of x is yielded, and the caller checks whether 5 can be
+        newer than 1.
 
-        Such a read is not necessarily a violation, because it may have returned an even newer value.
+        `rule` says exactly which writes a read must see.
         """
         ancestors = self._compute_ancestors() if rule.is_transitive else {}
         for txn, reads in self._meter.iter_with_budget(self._reads_by_txn.items()):

@@ -26,8 +26,9 @@ class ChangeLog:
     def __init__(self, updates: Sequence[KeyUpdate], streams: Sequence[Stream], meter: BudgetMeter) -> None:
         self.anomalies: list[WatchAnomaly] = []
         self._acknowledged: dict[KeyChange, Op] = {}
-        # The changes that a watch delivered, but that no client got an acknowledgment for. Each maps to its first
-        # delivery, as (watch, the operation that received the event).
+        # The changes that are known only because a watch reported them; the store never acknowledged them to the
+        # writer. Each maps to the first watch that reported the change, and to the client operation that received the
+        # report.
         self._observed: dict[KeyChange, tuple[Stream, Op]] = {}
         self._indeterminate: dict[tuple[str, Hashable], deque[Op]] = defaultdict(deque)
         self._failed: dict[tuple[str, Hashable], Op] = {}
