@@ -78,9 +78,9 @@ def _catch_up(loop: LoopState, worker: Worker, op: Op) -> bool:
 def _resume_and_wait(loop: LoopState, worker: Worker, op: Op, *, may_stall: bool) -> dict[str, Any] | None:
     """Reopens a watch, and waits for it to deliver changes. Returns the result, or None if a step failed.
 
-    Normally both steps form one operation, and the checker reports a violation if no change arrives. Pass `may_stall`
-    if the node is allowed to deliver nothing. Reopening and waiting are then two separate operations, so that this
-    check does not apply.
+    The checker reports a violation if a single operation both reopens a watch and then waits in vain. But a node with
+    damaged files is allowed to deliver nothing. Pass `may_stall` for such a node: reopening and waiting are then
+    recorded as two operations, so no violation is reported.
     """
     timeout_ns = loop.recovery_timeout_ns
     if not may_stall:
@@ -92,8 +92,9 @@ def _resume_and_wait(loop: LoopState, worker: Worker, op: Op, *, may_stall: bool
 
 
 def _report_unresponsive_node(loop: LoopState, worker: Worker, op: Op) -> None:
-    # Blame the node only if some watch has worked in this run. If none has, the adapter may simply be misconfigured,
-    # for example with a wrong password. The checker's verdict is then unknown.
+    # Record the node as unresponsive only if some watch has delivered a change in this run. If no watch has ever
+    # worked, the cause may be a misconfigured adapter, for example a wrong password. Such a run should end as "unknown"
+    # and not as a bug in the store.
     if loop.has_watch_delivered_change:
         loop.log.unresponsive_nodes.append((op.workload, loop.home_node_of(worker)))
 

@@ -31,8 +31,8 @@ def run_due_fault_actions(loop: LoopState, now_ns: int) -> None:
             loop.cluster.inject(fault)
         loop.kills_awaiting_leader.clear()
     if loop.fault_timing.must_hold(scheduler, loop.unrecovered_faults, now_ns):
-        # The cluster is not ready for another fault, so postpone all remaining faults by one retry interval. If the
-        # next fault is already 3 s overdue, postpone them by 3 s more, or that fault would still be due now.
+        # The cluster is not ready for another fault. Shift the rest of the schedule, so that the next fault is due one
+        # retry interval from now. That fault may be overdue already, so measure the shift from its due time.
         scheduler.suspend_schedule(min(now_ns, scheduler.next_due_ns), now_ns + RETRY_INTERVAL_NS)
         loop.log.faults_delayed = True
     for action in scheduler.pop_due_actions(now_ns):
@@ -72,8 +72,8 @@ def _apply_scheduler_action(loop: LoopState, action: SchedulerAction, now_ns: in
         case StartFault():
             _start_fault(loop, action)
         case EndFault():
-            # It is time to end this fault. A kill of the leader may not even have started, because there was no leader.
-            # Inject it now, since `heal` works only on injected faults.
+            # A fault that kills the leader waits until there is a leader, so it may still be waiting when it is due to
+            # end. In that case inject it first, because `heal` can only end a fault that was injected.
             if waiting_kill := loop.kills_awaiting_leader.pop(action.fault_id, None):
                 loop.cluster.inject(waiting_kill)
             loop.cluster.heal(action.fault_id)
@@ -85,9 +85,9 @@ def _apply_scheduler_action(loop: LoopState, action: SchedulerAction, now_ns: in
 def _start_fault(loop: LoopState, action: StartFault) -> None:
     fault = action.fault
     if loop.fault_timing.would_exceed_outage_limit(fault, loop.unrecovered_faults):
-        # Skip this fault, because it would take down too many nodes. Normally the fault would have been postponed
-        # instead. But that is not possible if it reacts to an event such as an election, or is due at the same time as
-        # another fault.
+        # Skip this fault, because too many nodes would be down at once. Most faults are postponed in this situation,
+        # and never get here. The exceptions are faults that start on an event such as an election, and faults that are
+        # due at the same moment as another fault.
         del loop.fault_scheduler.active_faults[fault.id]
         evidence = {"reason": "another fault had taken down as many nodes of its role as `at_most_down` allows"}
         record_fault_phase_change(

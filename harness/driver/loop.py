@@ -69,11 +69,11 @@ def create_run_loop_state(
         load = _create_generated_load(plan, cluster.timing, timeouts)
     else:
         load = ScriptedLoad(operations, timeouts)
-    # A run needs enough successful operations and faults to pass. If it falls short, it may be extended to at most
-    # twice its length. These runs are never extended:
-    # - A replay of recorded operations. It must end when the recording does.
-    # - A run that starts its faults at once. Such runs are for searching for bugs quickly, and must stay short.
-    # - A run that copies its timing from an extended run. It is long enough already.
+    # If too few operations or faults have succeeded by the planned end, the run continues for up to twice its planned
+    # length. Three kinds of runs never get this extra time:
+    # - A replay of recorded operations, because it must end when the recording does.
+    # - A run that starts its faults at once, because it is a quick search for bugs and must stay short.
+    # - A rerun of a run that got extra time, because its length already includes that time.
     may_extend = not is_replay and log.baseline_end_ns > 0 and not log.planned_faults_end_ns
     latest_end_ns = plan.end_ns * 2 if may_extend else plan.end_ns
     return LoopState(

@@ -123,10 +123,10 @@ def _completion_details(completion: Completion, error: list[Any] | None) -> dict
 
 
 def _has_lost_session(loop: LoopState, op: Op, completion: Completion) -> bool:
-    """Returns whether the client lost its session during an operation, in a store that offers session guarantees.
+    """Returns whether the client's connection failed during an operation, and so ended the client's session.
 
-    A client closes a connection that has failed. Its session ends with that connection, and so do guarantees such as
-    read-your-writes.
+    Session guarantees, such as read-your-writes, hold only within one connection. For a store that does not use session
+    guarantees, the result is always False.
     """
     if loop.plan.promises not in SESSION_CONSISTENCY_LEVELS or WORKLOADS[op.workload].owned:
         return False
@@ -170,8 +170,9 @@ def _nodes_that_served_read(loop: LoopState, completion: Completion) -> list[str
 
     These are the node that served the read, and any nodes that redirected the client on the way.
     """
-    # If only the leader serves reads, a healthy follower may respond "unavailable" instead of redirecting. But if every
-    # node served reads before the first fault, "unavailable" means that the node is not working.
+    # Decide whether a node that responded "unavailable" counts as working. In some stores only the leader serves reads,
+    # and a healthy follower gives this response instead of a redirect. We assume such a store unless every node served
+    # reads before the first fault.
     unavailable_means_redirect = len(loop.baseline_read_nodes) < len(loop.client_nodes)
     redirecting_nodes = [
         attempt.node

@@ -123,18 +123,19 @@ def is_failure_reproduced(expected: Failure | None, actual_failures: Sequence[Fa
             return True
         invariants = {expected.kind, REAL_INVARIANT_BY_SIMULATED.get(expected.kind, expected.kind)}
         return any(failure.check == Check.INVARIANT and failure.kind in invariants for failure in actual_failures)
-    # Any invalid history counts as reproducing another, because chance decides which workload is affected. The same
-    # goes for liveness failures, because a real cluster shows each of them just as reads that get no response.
+    # For two kinds of failures, the details need not match:
+    # - An invalid history, because chance decides which workload shows the bug.
+    # - A liveness failure, because on a real cluster they all look alike: reads get no response.
     if expected.check in {Check.HISTORY, Check.LIVENESS}:
         return expected.check in actual_checks
     return expected in actual_failures
 
 
 def node_error_signature(finding: Finding) -> str | None:
-    """Returns the text that identifies a node's error, or None if the violation is not about a node's error.
+    """Returns the error text if the violation is a node that logged an error or exited, and otherwise None.
 
-    A logged error and an exit count as the same bug if they have the same text. For example, a panic may end a node in
-    one run. In the next run it may only appear in the log, because a fault kills the node first.
+    The text is used to recognize the same bug in different runs, whichever way it shows. For example, a panic may make
+    a node exit in one run. In the next run it may only appear in the log, because a fault kills the node first.
     """
     if finding.outcome != Outcome.VIOLATION:
         return None

@@ -1,15 +1,14 @@
 """Converts a failing simulated run into a scenario for a real cluster.
 
-Real nodes run at another speed, so a fault at a fixed time would hit them in another state. The export therefore ties
-each fault to an event, such as "3 ms after the 2nd leader is elected" (see `replace_fault_times_with_triggers.py`).
+Real nodes run at a different speed, so a fault at a fixed time would hit them in a different state. Each fault is
+therefore tied to an event, such as "3 ms after the 2nd election" (see `replace_fault_times_with_triggers.py`).
 
-To choose the events, it runs simulations that imitate the real cluster, with slow starts and TCP. It keeps the events
-that reproduce the failure most often. Like real runs, these simulations are checked only by their history and the
-nodes' event logs.
+Several events may fit a fault. To choose one, the simulator imitates a real cluster, with TCP and slow starts. The
+event that reproduces the failure most often is kept.
 
-The simulator can see a violation inside a node before any client notices. A shrunk scenario may stop at that point,
-which is too early for a real cluster. To avoid that, export first, then shrink, and then export again. Shrinking an
-exported scenario uses only what a real cluster can do and see.
+Export a run before you shrink it. The simulator can see a bug inside a node before any client notices. So shrinking
+first may cut the run off before a real cluster would show the bug. An exported scenario is safe to shrink, because it
+uses only what a real cluster can do and see. Afterwards, export the shrunk scenario again.
 """
 
 from __future__ import annotations
@@ -48,19 +47,22 @@ MEASUREMENT_SALTS = range(1, 21)
 NODE_START_NS = {"local": 600 * MILLISECOND, "docker": 2_700 * MILLISECOND}
 # An exported run lasts this much longer than the simulated one, because real nodes are slower.
 EXTRA_RUN_SECONDS = {"local": 2.0, "docker": 5.0}
-# The export tries several start and end events for each fault, to see which reproduce the failure best. With more
-# faults than this, that would take too long, so it just uses its first guess for each fault.
+# To find the timing that reproduces a failure most often, several start and end times are simulated for each fault.
+# That takes too long if a scenario has more faults than this. Each fault then gets the timing that looks most
+# promising.
 MAX_FAULTS_TO_OPTIMIZE = 8
 
 
 class ExportResult(msgspec.Struct, frozen=True):
-    """Holds a scenario for a real cluster, and how often it fails in simulations that resemble that cluster.
+    """Holds a scenario that was converted for a real cluster, with details about the conversion.
 
     Attributes:
-        fault_timings: Messages that say when the exported faults start and end.
+        fault_timings: Messages that say when each fault starts and ends.
         changed: Messages about faults that the real cluster runs differently.
         left_out: Messages about faults that the real cluster cannot run.
-        is_reproduced: True if the scenario fails with its stored random seed. False if no such seed was found.
+        is_reproduced: Whether the converted scenario, with its stored random seed, still fails in the simulator.
+        rate_with_fixed_times: How often it fails in the simulator if the faults keep their original timing.
+        rate_with_triggers: How often it fails in the simulator if the faults start on events, such as elections.
     """
 
     scenario: Scenario

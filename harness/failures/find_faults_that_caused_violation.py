@@ -66,19 +66,21 @@ def rank_suspect_faults(scenario: Scenario, run: RunFiles) -> list[Fault]:
             continue
         end_ns = scenario.plan.faults_end_ns if span.end_ns is None else span.end_ns
         if is_scripted_fault(fault):
-            # A multi-step fault waits for the cluster between its steps, so it lasts very long once the cluster is
-            # broken. Treat the violation as its planned end, so that scenarios built from this fault stay short. No
-            # step is lost, because a run waits for the fault to finish even after its planned end.
+            # A fault with several steps waits for the cluster after each step, so it drags on once the cluster is
+            # broken. Copying that long duration would make reruns slow, so cut it off at the violation. A rerun still
+            # performs every step, because it waits for such a fault to finish even when it is overdue.
             end_ns = min(end_ns, max(violation_end_ns, span.start_ns + 1))
         targets = fault.targets
         if any(target == "actor" or target.startswith("$") for target in targets):
-            # The fault picks its nodes by referring to an earlier event ("actor") or to another fault ("$ID").
-            # Shrinking may remove that event or fault, so name the affected nodes directly.
+            # This fault's targets are indirect. "actor" means the node whose event started the fault, and "$f3" means
+            # the nodes that fault f3 hit. Shrinking may remove that event or f3, so use the names of the nodes that
+            # were actually hit.
             targets = tuple(span.nodes)
         suspects.append(replace(fault, at=span.start_ns, until=end_ns, targets=targets))
 
-    # The most likely cause is a fault that took down a backend, such as a database, between the operations that
-    # contradict each other. So such a fault is sorted first.
+    # One kind of fault is sorted ahead of all others: one that took down a backend, such as a database, during the
+    # violation. For example, it struck between a write and the read that missed this write. Such a fault is the most
+    # likely cause.
     outage = find_fault_that_took_backend_down(run, violation_start_ns, violation_end_ns)
 
     def nearest_then_latest_first(fault: Fault) -> tuple[int, int]:
@@ -104,20 +106,21 @@ def build_short_scenario(
 ) -> Scenario:
     """Returns a short copy of the scenario that contains only `faults`, with the first one at `first_fault_ns`.
 
-    The faults keep their spacing, except that long gaps before and after a multi-step fault are shortened.
-
-    `violation_ns` is the time of the violation in the original run. The copy runs long enough to reach that violation.
+    The copy runs long enough for the violation to happen again. `violation_ns` is the time at which it happened in the
+    original run.
     """
     original_start_ns = min(map(scheduled_start_time_ns, faults), default=LOAD_BEFORE_FAULTS_NS)
     original_end_ns = max(map(scheduled_end_time_ns, faults), default=LOAD_BEFORE_FAULTS_NS)
     moved_faults = sorted(postpone_faults(faults, first_fault_ns - original_start_ns), key=scheduled_start_time_ns)
+    # The faults keep their spacing, except that long waits around a fault with several steps, such as `crash`, are cut.
     moved_faults = close_gaps_between_faults(moved_faults, LOAD_BEFORE_FAULTS_NS)
     moved_end_ns = max(map(scheduled_end_time_ns, moved_faults), default=LOAD_BEFORE_FAULTS_NS)
     faults_end_ns = moved_end_ns + extra_run_time_for_slow_faults_ns(moved_faults)
 
     load_end_ns = faults_end_ns
-    # If the violation came a few seconds after the last fault, keep the clients running for those extra seconds too.
-    # This is not needed if the final reads found the violation, because every run ends with them.
+    # In the original run, the violation may have come a few seconds after the last fault. The short copy must then keep
+    # its clients running for those seconds too. A violation in the final reads needs no extra time, because every run
+    # ends with those reads.
     if violation_ns < scenario.plan.end_ns:
         expected_violation_ns = violation_ns - (original_end_ns - moved_end_ns)
         latest_violation_ns = faults_end_ns + round(MAX_VIOLATION_DELAY_NS * max(1.0, scenario.plan.time_scale))

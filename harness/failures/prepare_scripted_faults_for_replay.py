@@ -70,8 +70,9 @@ def adapt_scripted_faults_for_replay(scenario: Scenario, reached_fault_ids: Coll
     # End the replay shortly after its faults. The original run's duration is not reused, because that run may have
     # spent a long time waiting for a node that could not start.
     plan = replace(plan, seconds=round((faults_end_ns + LOAD_AFTER_FAULTS_NS) / SECOND, 1))
-    # `periods` is (start of the faults, actual end, planned end). Normally only an extended run has a planned end, and
-    # the harness never extends such a run again. So setting a planned end keeps the replay from being extended.
+    # Keep the harness from making the replay longer, as it does with runs that have tested too little. The three values
+    # are the start, the actual end and the planned end of the faults. If the third is set, the harness assumes that the
+    # run has had its extra time already.
     periods = baseline_end_ns, faults_end_ns, faults_end_ns
     return replace(scenario, plan=plan, faults=faults, operations=None, periods=periods)
 
@@ -116,16 +117,17 @@ def disable_torn_writes(fault: Fault) -> Fault:
 
 
 def generate_simpler_crash_faults(fault: Fault) -> Iterator[Fault]:
-    """Yields simpler copies of a `crash` fault, which may crash a node several times in a row.
+    """Yields simpler versions of a `crash` fault, for the shrinker to try.
 
-    The first copies each keep a single crash, starting with the last crash. The remaining copies each drop one optional
-    step, such as making the crashed node the leader.
+    Suppose that the fault crashes a node three times and then makes it the leader. The first versions keep just one
+    crash: the third, then the second, then the first. The other versions each leave out one thing, such as making the
+    node the leader.
     """
     if fault.family != CRASH.name:
         return
     first_crash_only = _override_active_parameters(fault, SINGLE_CRASH_PARAMETERS)
-    # Top-level parameters such as `point` describe the fault's first crash. Remove them, because the copies that are
-    # built next keep only a later crash.
+    # Build versions of the fault that keep only its second crash, only its third, and so on. They must not inherit the
+    # details of the first crash, such as its system call. So filter those details out of the parameters.
     shared_parameters = {
         name: value for name, value in first_crash_only.parameters.items() if name not in Crash.__struct_fields__
     }

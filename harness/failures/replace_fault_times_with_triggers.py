@@ -24,11 +24,12 @@ from splitbrain.harness.util.units import MILLISECOND
 
 MAX_TRIGGER_DELAY_NS = 50 * MILLISECOND
 PORTABLE_NODE_EVENTS = frozenset({"leader-elected", "vote-granted", "started", "resigned", "cut"})
-# A fault that waits for one of these events is tied to something else when it is exported to a real cluster. These
-# events are unreliable, because their count depends on batching and on when clients open their sessions.
+# On a real cluster, a fault should not wait for "the 10th commit", or for the n-th append or sync. How many of these
+# events occur depends on batching, and on when clients open their sessions. So the export gives such a fault a
+# different trigger.
 #
-# In measurements on local clusters, a fault that waited for "the 10th commit" never started. A fault that waited for
-# "the 2nd leader" started in every run.
+# In measurements on local clusters, a fault that waited for the 10th commit never started. A fault that waited for the
+# 2nd leader started in every run.
 BATCH_DEPENDENT_EVENTS = frozenset({"appended", "committed", "durable"})
 
 
@@ -53,10 +54,11 @@ class _NodeEventTriggers(NamedTuple):
 def generate_trigger_variants(fault: Fault, simulation: TracedSimulation) -> Iterator[Fault]:
     """Yields copies of the fault with different timing, such as "start 3 ms after the 2nd election".
 
-    The most promising copy comes first, and copies that start at a fixed time come last.
+    The copies that are most likely to reproduce the failure on real nodes come first. Those that start at a fixed time
+    come last.
 
-    If the fault already waits for an event that also suits real nodes, such as an election, all copies keep that event.
-    A fault that never started in the simulation is yielded unchanged.
+    Elections and similar events work equally well on real nodes, so a fault that already waits for one keeps it. A
+    fault that never started in the simulation is yielded unchanged.
     """
     observed = _observe_fault(fault, simulation)
     if observed is None:
@@ -90,9 +92,9 @@ def _generate_starts_with_targets(
     targets = _replace_actor_target(fault, observed, simulation)
     if triggers := _find_node_event_triggers(observed.start_ns, observed.nodes, simulation):
         if targets and set(targets) <= {triggers.on_that_node.node, "leader"}:
-            # The event and the fault involve the same node. For example, n2 wins an election and is then killed. In
-            # another run, n3 may win instead. So use the special target "actor", which means whichever node had the
-            # event.
+            # Suppose that n2 won an election and was then killed. In another run, n3 may win, and should then be killed
+            # instead. So offer a version that waits for the event on any node, and hits that same node. The target
+            # "actor" stands for that node.
             yield triggers.on_any_node, ("actor",)
         yield triggers.on_that_node, targets
     for trigger in _generate_operation_triggers(observed.start_ns, simulation):
@@ -111,12 +113,12 @@ def _generate_end_triggers(fault: Fault, observed: _ObservedFault, simulation: T
 
 
 def _replace_actor_target(fault: Fault, observed: _ObservedFault, simulation: TracedSimulation) -> tuple[str, ...]:
-    """Returns the fault's targets without the special target "actor".
+    """Returns the fault's targets, with the placeholder "actor" replaced by the nodes that it stood for.
 
-    "actor" means the node whose event started the fault. The caller is about to tie the fault to another event, so
-    "actor" could come to mean the wrong node.
+    "actor" means the node whose event started the fault, such as the winner of an election. The fault is about to be
+    tied to a different event, so "actor" could come to mean the wrong node.
 
-    If the fault uses "actor", the result is "leader" if the fault hit the leader, and otherwise the affected nodes.
+    If the fault hit just the current leader, the replacement is "leader" instead of a node name.
     """
     if "actor" not in fault.targets:
         return fault.targets

@@ -8,22 +8,20 @@ from splitbrain.harness.failures.scenario_size_and_failure_rate import FailureRa
 
 
 class AcceptanceRule:
-    """Decides whether a reduced scenario still fails often enough when its random timing varies.
+    """Decides whether a reduced scenario still fails often enough to be kept.
 
-    The scenario is simulated with several random seeds, called salts. The caller asks `next_salts` which seeds to
-    simulate, and passes the results to `record_results`. It repeats this until `next_salts` returns nothing.
+    The scenario is simulated once per random seed (salt). `required_rates` lists the conditions that it must meet. For
+    example, "7 of 12" means that at least 7 of the first 12 seeds must make it fail.
 
-    The scenario must reach every rate in `required_rates`. For example, "7 of 12" requires 7 failures with the first 12
-    seeds.
+    Use it in a loop: get seeds from `next_salts`, simulate them, and pass the results to `record_results`. Stop when
+    `next_salts` returns no more seeds.
     """
 
     def __init__(self, required_rates: Sequence[FailureRate], salt_order: Sequence[int] = ()) -> None:
         self._required_rates = required_rates
-        # `salt_order` lists the random seeds in the order in which to try them. Trying likely failures first saves
-        # simulations.
-        #
-        # The order must not affect whether a scenario is accepted. So if 7 of the first 12 runs must fail, seeds 1 to
-        # 12 must still come first, in any order.
+        # The caller may reorder the random seeds, so that those likely to cause a failure are simulated first. That
+        # saves time, but must not change the result. For example, a scenario may need 7 failures among seeds 1 to 12.
+        # Those twelve seeds may then be shuffled, but must all come before seed 13.
         self._salt_order = salt_order or range(1, max((rate.tried for rate in required_rates), default=0) + 1)
         self._failure_count = 0
         self.run_count = 0
@@ -56,7 +54,7 @@ class AcceptanceRule:
     def is_accepted(self) -> bool:
         """Returns whether the scenario has failed often enough. Call this only after all simulations are done.
 
-        Only the largest required number of failures is checked. If a scenario misses a smaller requirement,
-        `next_salts` stops the simulations, so the scenario never reaches the largest number either.
+        Suppose that the scenario must fail in 7 of the first 12 runs, and in 20 of all 36. It is enough to check for 20
+        failures here. A scenario that misses the 7 is not simulated any further, so it never reaches 20.
         """
         return self._failure_count >= max((rate.failed for rate in self._required_rates), default=0)

@@ -408,8 +408,8 @@ def _round_fault_time(field: str, step_ns: int, fault: Fault) -> Fault:
     time = getattr(fault, field)
     if isinstance(time, Trigger):
         delay_ns = _round_to_multiple(time.after, step_ns)
-        # Keep the fault unchanged if the delay after the event would be rounded to zero. Otherwise a fault that lasts
-        # from an election until 3 ms after that election would have no duration left.
+        # This time is a delay after an event, as in "3 ms after the election". Never round such a delay to zero. A
+        # fault that starts at the election and ends 3 ms later would then have no duration.
         if not delay_ns:
             return fault
         rounded = replace(fault, **{field: replace(time, after=delay_ns)})

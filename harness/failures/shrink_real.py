@@ -65,8 +65,8 @@ from splitbrain.workloads.scripted import extract_operations_to_replay
 SMALL_CLIENT_COUNT = 6
 SMALL_NODE_COUNT = 3
 MAX_TOP_SUSPECTS = 3
-# A violation can span a long time, from a lost update to the read that notices the loss. The shrinker takes this many
-# faults from around the start of that span, and tries each one alone.
+# An update may be lost long before a read notices the loss. So the faults closest in time to the update are suspects
+# too. This many of them are rerun, one at a time, to see whether one alone causes the failure.
 MAX_EARLY_SUSPECTS = 2
 FAULT_REPETITIONS = 3
 LONG_RUN_SECONDS = 30.0
@@ -173,9 +173,9 @@ def find_or_reproduce_failed_run(source: ReplaySource, results_folder: Path, pro
 def _is_same_violation(expected: Finding, actual: Finding) -> bool:
     """Returns whether two violations probably come from the same bug.
 
-    Both must break the same rule. Stale reads must also come from the same kind of node, such as a follower, if that is
-    known. The exceptions are in `EXPLAINED_ROLES`. For example, a bug that lets followers serve stale reads can also
-    affect deposed leaders.
+    They must break the same rule. For stale reads, it also matters which kind of node served them. For
+    example, a bug in followers can explain stale reads from a deposed leader, but not from an established leader.
+    `EXPLAINED_ROLES` lists the kinds of nodes that go together.
     """
     if error_signature := node_error_signature(expected):
         return node_error_signature(actual) == error_signature
@@ -223,8 +223,9 @@ class _RealShrinker:
         self._fallback_rate = 0.0
         self._tried_digests: set[bytes] = set()
         self._overhead_seconds = ESTIMATED_OVERHEAD_SECONDS
-        # To save time, a run normally stops at its first violation. But if the original violation was lost data, which
-        # has severity 0, runs continue to their end. Only the reads at the very end can prove such a loss.
+        # Trial runs normally stop at their first violation, to save time. But if the failure being shrunk is data loss,
+        # they must run to the end, because only the final reads can prove a loss. Data loss is the worst kind of
+        # violation, which `rules.severity` ranks as 0.
         self._stops_at_violation = self._violation.check != Check.HISTORY or rules.severity(self._violation.rule) > 0
 
     def run_all_passes(self) -> None:
@@ -291,8 +292,8 @@ class _RealShrinker:
             yield build_short_scenario(self.best, [fault], violation_ns, **small_load)
         yield build_short_scenario(self.best, suspects, violation_ns)
 
-        # Some failures need many operations rather than many faults, so try a long run. If the failure does occur, the
-        # run stops there and costs little time.
+        # Some failures need many operations rather than many faults, so also try a long run with one fault. This is
+        # cheap if it works, because the run stops as soon as the violation occurs.
         for plan_changes in (small_load, {}):
             candidate = build_short_scenario(self.best, suspects[:1], violation_ns, **plan_changes)
             yield replace_scenario_fields(candidate, seconds=max(LONG_RUN_SECONDS, candidate.plan.seconds))
@@ -472,14 +473,14 @@ class _RealShrinker:
                 raise ClusterError(f"the scenario cannot be run here: {result.reasons[0]} (files: {result.run})")
             shutil.rmtree(result.run)
             if result.outcome == Outcome.VIOLATION and self._stops_at_violation:
-                # This run stopped early at a different violation, so the expected one may have had no chance to appear.
-                # For example, a lost update looks like a mere stale read until the reads at the end of the run. So from
-                # now on, let all runs finish.
+                # The run stopped early at some other violation, but the one that we want might have come later. For
+                # example, a lost update first looks like a stale read, and only the final reads show the loss. So from
+                # now on, let every run finish.
                 self._stops_at_violation = False
             elif result.outcome != Outcome.INFRASTRUCTURE:
                 return False
-        # No attempt gave a result, so count the scenario as not failing. The reduced scenario may be impossible for
-        # this store, for example because it has too few nodes.
+        # Every attempt to run this scenario ended without a usable result. Perhaps the store cannot run it at all, for
+        # example because shrinking has left too few nodes. Treat it as not reproducing the failure.
         return False
 
     def _run_within_budget(self, scenario: Scenario, status: str, budget_share: float) -> RunResult:

@@ -1,18 +1,18 @@
 """Minimizes a failing simulated scenario, so that it still fails in the same way and about as often.
 
-A scenario has a random seed, called its salt, that decides its delays, disk timings, clocks and timeouts. Plain delta
-debugging (Zeller and Hildebrandt, 2002) would give a result that fails with only one seed. So each smaller scenario,
-called a candidate, is simulated with many seeds. A candidate is kept only if it fails at least as often as the original
-scenario. It need not fail with the original seed, because that would rule out most candidates.
+A scenario's delays, disk timings, clocks and timeouts come from a random seed, which the code calls `salt`. With plain
+delta debugging (Zeller and Hildebrandt, 2002), the result would fail with only one seed. So each smaller scenario is
+simulated with many seeds, and is kept only if it fails at least as often as the original.
 
-The delays of single messages are not recorded. Removing something may shift the timing under one seed, but the other
-seeds make up for that.
+A smaller scenario need not fail with the original seed. Message delays are drawn afresh rather than replayed, so
+removing a fault or an operation can shift the timing. Insisting on the original seed would therefore reject most
+reductions.
 
-Shrinking ends when no single removal is accepted any more, so the result is 1-minimal. If the time runs out or the user
+Shrinking ends when nothing more can be removed on its own (the result is 1-minimal). If time runs out or the user
 interrupts, the result is the smallest scenario so far.
 
-Candidates are simulated on all cores, but accepted in a fixed order. So a complete shrink always gives the same result
-for the same scenario.
+Simulations run on all cores, but their results are used in a fixed order. So a complete shrink of the same scenario
+always gives the same result.
 """
 
 from __future__ import annotations
@@ -130,10 +130,10 @@ def check_reproduction_per_timing_seed(scenario: Scenario, failure: Failure, sal
 
 
 def _simulate_with_all_salts(scenario: Scenario, failure: Failure) -> list[bool] | None:
-    """Simulates the scenario with each random seed in `ACCEPTANCE_SALTS`, and returns True or False for each run.
+    """Simulates the scenario with many random seeds, and returns for each seed whether the failure occurred.
 
-    True means that the run reproduced the failure. The scenario's own seed is tried first. If that run does not
-    reproduce the failure, the result is None.
+    As a quick test, the seed that is stored in the scenario is tried first. If the failure does not occur with that
+    seed, the function skips the other seeds and returns None.
     """
     if not reproduces_failure(scenario, failure):
         return None
@@ -237,8 +237,8 @@ class _PendingCandidate(NamedTuple):
     position: int
     scenario: Scenario
     digest: bytes
-    # This future yields True if the scenario fails with the random seed stored in it. There is no future if the same
-    # scenario was evaluated before.
+    # This is the pending result of one simulation with the scenario's own random seed: True if the failure occurred. It
+    # is None if the same scenario was tried before, and so needs no new simulation.
     own_salt_result: Future[bool] | None
 
 
@@ -263,14 +263,15 @@ class _SimulatedShrinker:
     def run_all_passes(self) -> None:
         """Shrinks the scenario repeatedly, until no further reduction works.
 
-        A smaller scenario must always fail often enough across many random seeds. In the first round, it must also fail
-        with the original seed. That round is fast, because one simulation is enough to reject most scenarios.
+        A smaller scenario is kept only if it fails often enough across many random seeds. To be fast, the first round
+        simulates each scenario with the original seed first, and drops it at once if that run passes. Later rounds give
+        those scenarios a chance with the other seeds too.
         """
         status = "measuring how often it fails with other delays and disks"
         results = self._simulate_salts(self.best, ACCEPTANCE_SALTS, status)
         self.required_rates = tuple(FailureRate(sum(results[:count]), count) for count in SALT_COUNTS)
-        # To save simulations, start with the seeds that made the original scenario fail. But keep seeds 1 to 12 ahead
-        # of the rest, because the first check compares how often the two scenarios fail with exactly those seeds.
+        # Try the seeds that made the original scenario fail first, because that saves simulations. But keep seeds 1 to
+        # 12 ahead of all others. A smaller scenario is first compared with the original on exactly those twelve seeds.
         self._salt_order = sorted(ACCEPTANCE_SALTS, key=lambda salt: (salt > SALT_COUNTS[0], not results[salt - 1]))
         self._accept_first_candidate([prune_unused_scenario_data(self.best)])
         self._run_removal_passes()

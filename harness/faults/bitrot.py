@@ -1,13 +1,13 @@
 """Damages a node's stored data while the node is down. The node may stop, but it must not serve wrong data.
 
-Damage destroys one copy of the data. So only one node is damaged, and the cluster must be able to work without that
-node (see `harness/sim/env/file_system.py`).
-
 In the simulator, one bit flips. On real nodes, the fault flips a bit, truncates a file, or reverts one block of a file
 to older content (`damage_node_files.py`).
 
-A bit flip in a schedule from an earlier release does not name a file. It hits the node's largest file, and is undone
-when the fault ends.
+A damaged node may lose its copy of the data for good. So only one node is ever damaged, and the cluster must be able to
+work without it (see `harness/sim/env/file_system.py`).
+
+Schedules saved by older releases do not say which file to damage. For those, a bit flips in the node's largest file,
+and is flipped back when the fault ends.
 """
 
 from __future__ import annotations
@@ -156,8 +156,8 @@ BIT_ROT = FaultType(
     real=RealImplementation(_run_real_bit_rot, can_target=lambda node: not node.is_down),
     simulated=SimulatedImplementation(_inject_simulated_bit_rot, _heal_simulated_bit_rot),
     schedule_policy=SchedulePolicy(
-        # A run may have only one file corruption in the simulator, where a damaged node never comes back. To ensure
-        # that, the gap between two of these faults is a whole day, which is longer than a run.
+        # In the simulator, a damaged node never comes back, so a run must not have a second file corruption. A gap of a
+        # whole day between these faults guarantees that only the first one fits into the run.
         FaultTimeRanges(
             duration_seconds=(2.0, 3.0),
             gap_seconds=(86_400, 86_400),

@@ -141,8 +141,9 @@ def get_scheduling_rules(fault_type: str, fault_names: Iterable[str]) -> Schedul
     assert policy is not None, f"{fault_type} faults cannot be scheduled"
     requested = [name.partition(":")[2] for name in fault_names if parse_fault_type_from_name(name) == fault_type]
     if not requested or "" in requested:
-        # A plain name such as `kill` selects all default subtypes. The user may list further subtypes beside it that
-        # are off by default. Add those, and run them first.
+        # A plain name such as `power` selects all subtypes that are on by default. The user may also name one that is
+        # off by default, as in `--faults power,power:unsynced-names`. Add such subtypes to the default ones, and
+        # schedule them first.
         opted_in = tuple(variant for variant in policy.opt_in_variants if variant in requested)
         return msgspec.structs.replace(
             policy, variants=(*opted_in, *policy.variants), opening_variants=(*opted_in, *policy.opening_variants)
@@ -156,8 +157,9 @@ def get_scheduling_rules(fault_type: str, fault_names: Iterable[str]) -> Schedul
 def any_fault_needs_fsync_interception(fault_types: Collection[str]) -> bool:
     """Returns whether any of the fault types needs the nodes' fsync calls to be intercepted from their first start."""
     if COMPOUND.name in fault_types:
-        # Multi-step faults are handled here instead of through `needs_sync_tracking`. Only some of them intercept
-        # fsync, but that flag would forbid all of them on machines that cannot intercept.
+        # Some compound faults block fsync calls, so the calls must be intercepted. The type `compound` still does not
+        # set `needs_sync_tracking`. On a machine that cannot intercept fsync, that flag would disable all compound
+        # faults, even those that never touch the disk.
         return True
     implementations = [FAULT_TYPES[name].real for name in fault_types]
     return any(real and real.needs_sync_tracking for real in implementations)
@@ -181,8 +183,9 @@ def list_links_affected_by_fault(
 def describe_fault(fault: Fault, *, has_leader: bool = True, leader_substitute: str | None = None) -> str:
     """Describes a fault in a few words, for progress lines and the report's timeline.
 
-    A fault that targets the leader hits another node if there is no running leader. Pass that node as
-    `leader_substitute`. For a leaderless store, the default is the first node in the fault's parameter `order`.
+    If there is no leader, a fault that targets the leader hits another node. Pass that node as `leader_substitute`, and
+    the description names it instead of saying "leader". For a store that never has a leader, this function finds the
+    node by itself.
     """
     if leader_substitute is None and not has_leader:
         leader_substitute = next(iter(fault.parameters.get("order", ())), None)

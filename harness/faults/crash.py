@@ -1,17 +1,20 @@
 """Crashes a node exactly before or after one of its file system calls, without any help from the store.
 
-The chosen call is the "crash point". The kind of the fault says what happens there:
+For example, the fault makes a node lag behind, and then kills it at a rename while it catches up. What the node is
+doing (catching up) is called its phase, and the chosen call (the rename) is the crash point. Both are saved, so that a
+replay crashes the node in the same way.
+
+The fault has four kinds:
 
 - `kill`: the node is killed.
 - `power`: the node is killed and loses its unsynced writes.
-- `stall`: the call blocks for longer than an election timeout. The node's other crash points block meanwhile too.
+- `stall`: the call blocks for longer than an election timeout. Calls at other crash points block too.
 - `error`: the call fails. The node may exit, and then restarts as after a power cut.
 
-For example, the fault may make a node lag behind, and then kill it at a rename while it catches up. The situation and
-the call are saved, so that a replay crashes the node at the same point.
+Three other modules do the work:
 
-- `harness/disk/crash_point_coverage.py` chooses the situation and the call.
-- `prepare_node_for_crash.py` sets up the situation.
+- `harness/disk/crash_point_coverage.py` chooses the phase and the call.
+- `prepare_node_for_crash.py` gets the node into that phase.
 - `crash_at_syscall.py` stops the node at the call.
 
 Simulated nodes make no system calls. They die between two of their actions instead, such as two sends.
@@ -59,8 +62,8 @@ from splitbrain.harness.faults.power_cut import (
 from splitbrain.harness.faults.prepare_node_for_crash import CrashScript, list_node_states_to_crash_in
 from splitbrain.harness.faults.validate_crash_parameters import validate_crash_parameters
 
-# This maps each kind of crash to the fault types that the user must allow for it. For example, `crash:error` fails a
-# disk call and then drops unsynced writes, so it needs `disk` and `power`.
+# A kind of crash is left out if the user has excluded one of the fault types listed for it here. For example,
+# `crash:error` fails a disk call and then drops unsynced writes, so excluding `disk` or `power` also excludes it.
 REQUIRED_TYPES_BY_KIND = {"kill": {"kill"}, "power": {"power"}, "stall": {"stall"}, "error": {"disk", "power"}}
 # Crash kinds are drawn from this list. Out of 15 crashes, 9 are kills, 4 are power cuts, 1 is an I/O error and 1 is a
 # stall.
@@ -100,8 +103,8 @@ def _run_real_crash(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fault
     series = CrashSeries(lifecycle, ctx, script)
     victim = script.victim
     lifecycle.resolved["nodes"] = [victim.name]
-    # A replay needs to know the situation of the crash, such as "while catching up". Save it before the crash, because
-    # the steps that set up the situation may already make the run fail.
+    # Record when the node is to be crashed, such as "while catching up", so that a replay can do the same. Do so right
+    # away. The preparation alone, such as making the node lag, may trigger a bug before the crash ever happens.
     lifecycle.resolved["parameters"] = {"phase": choice.phase.value}
     if "point" not in fault.parameters:
         # Record 0 crashes until one really happens. A replay must not crash the node if this run never did.
@@ -139,10 +142,10 @@ def _disarm_traps_and_start_nodes(lifecycle: FaultLifecycle, ctx: FaultContext, 
 
 
 def _report_effect_without_crash(lifecycle: FaultLifecycle, script: CrashScript) -> None:
-    """Reports that the fault took effect, even though the planned crash never happened.
+    """Reports that the fault took effect through its preparation alone, although the node was never crashed.
 
-    To set up the crash, the fault has already restarted the node or run an action such as a compaction. That alone may
-    expose a bug. The report is needed so that a replay repeats those steps.
+    To prepare the crash, the fault has restarted the node or run an action such as a compaction. That alone may expose
+    a bug. A replay drops faults that were reported as never started, so without this report it would miss those steps.
     """
     if script.phase not in RESTART_PHASES:
         lifecycle.report_phase(FaultPhase.INSTALLED, mechanism=TRAP_MECHANISM)

@@ -1,7 +1,9 @@
 """Crashes a node at a chosen file system call, and then possibly again while the node recovers.
 
-The node is stopped at the call by a "trap", which works like a breakpoint. Repeated crashes are cheap: preparing the
-first crash takes seconds, but each further crash needs only one more restart.
+To stop the node at that call, the harness sets a breakpoint on it, which the code calls a trap.
+
+Getting a node into the right state, such as lagging behind, takes seconds. Crashing it again during its recovery costs
+only one more restart, so one fault often does that several times.
 """
 
 from __future__ import annotations
@@ -57,17 +59,17 @@ ANY_POINT_TIMEOUT_SECONDS = 1.0
 # waiting this long for the system call at which to crash the node.
 BACKGROUND_MAINTENANCE_SECONDS = 0.5
 
-# After a node has caught up, it only repeats the same file system calls, such as log appends. So a restarted node
-# counts as caught up once this many polls have found only repeated calls.
+# To tell when a restarted node has caught up, the harness polls the node's file system calls. A node that has caught up
+# only repeats earlier calls, such as log appends. So it counts as caught up once this many polls have shown repeated
+# calls and no new ones.
 #
-# The limit is on polls, not on calls. A starting node also repeats calls, in bursts that would soon reach a limit on
-# calls.
+# Counting the calls instead of the polls would not work, because a starting node also repeats calls, in quick bursts.
 STEADY_STATE_POLL_COUNT = 15
-# The harness waits at least this long for a lagging node to catch up. A shorter wait could mistake a node that is still
-# waiting for the leader's snapshot for one that has caught up.
+# A lagging node counts as caught up once it makes no new kinds of file system calls. But it also makes none while it
+# waits for the leader's snapshot. So the harness requires at least this long without a new kind of call.
 MIN_STEADY_SECONDS_BY_PHASE = {NodePhase.CATCH_UP: 1.0}
-# Catching up involves new kinds of file system calls, such as saving a snapshot. If a restarted node makes no new kind
-# of call for this long, it is assumed to have caught up.
+# While a node catches up, it makes file system calls that it has not made since its restart, for example to save a
+# snapshot. If no such call appears for this long, the node is assumed to have caught up.
 QUIET_PERIOD_SECONDS = 2.0
 # This is the timeout for a starting node's first file system call. It is generous, because some stores open their port
 # long before they touch a file.
@@ -77,10 +79,10 @@ FIRST_POINT_TIMEOUT_SECONDS = 5.0
 def build_syscall_breakpoint_for_crash(
     choice: CrashChoice, kind: str, startup: frozenset[str] = frozenset()
 ) -> TrapSpec:
-    """Returns a breakpoint (trap) that stops a node at the file system calls chosen for its crash.
+    """Returns a breakpoint that stops a node at the file system calls in `choice`, where it is to be crashed.
 
-    The breakpoint ignores the calls in `startup` until the node accepts connections. This keeps a crash that is meant
-    for later from happening while the node is still starting.
+    `startup` lists calls that the node also makes while it starts. The breakpoint lets those pass until the node
+    accepts connections. Otherwise a crash that is meant for later would happen during the start.
     """
     modes = {point: CRASH_METHODS[kind][method] for point, method in choice.methods.items()}
     return TrapSpec(None, choice.avoid, modes=modes, startup=startup)
@@ -128,8 +130,9 @@ class CrashSeries:
         missed_points = choice.wanted if point is None else ()
         is_late = point is None and self._script.is_worth_continuing()
         if is_late:
-            # The node never made the system call at which it should crash. Giving up would waste seconds of
-            # preparation, so try to crash the node at a later call.
+            # The node never made the system call at which it should crash. Getting it into the right state took
+            # seconds, so do not give up yet. Crash it at whichever file system call comes next. A replay instead keeps
+            # waiting for the recorded call.
             if not self._is_pinned:
                 choice = choose_crash_at_next_syscall(phase, self._methods)
             point = self._await_late_crash_point(choice)
@@ -157,8 +160,9 @@ class CrashSeries:
             choice = self._choose_next_recovery_crash(phase)
             point, passed_points = self._run_phase_under_trap(choice, swap_majority=phase is NodePhase.QUORUM)
             method = choice.method_at(point) if point else None
-            # Record the expected system calls that never came, but only after a plain restart. If the node was meant to
-            # catch up, missing calls prove nothing, because the node may not have been behind at all.
+            # If the node made none of the calls at which it should crash, record them as missed. Do so only after a
+            # plain restart. A node that was expected to catch up may not have been behind, and then had no reason to
+            # make those calls.
             missed_points = choice.wanted if point is None and phase is NodePhase.RESTART else ()
             attempt = CrashAttempt(
                 phase, method or self._methods[0], point, passed_points, missed_points, follow_up=True
@@ -191,9 +195,9 @@ class CrashSeries:
     def _choose_next_recovery_crash(self, phase: NodePhase) -> CrashChoice:
         """Chooses at which file system calls the node is crashed again while it recovers from the previous crash."""
         crash_count = len(self.crashes)
-        # If the cluster needs this node for a majority (`QUORUM`), do not crash it again. The first crash may have
-        # damaged its data. During further crashes, the previous leader could repair that damage before any client has
-        # seen it.
+        # In the phase `QUORUM`, the node is crashed only once. The aim is to let clients see any damage from that
+        # crash, by making the majority depend on this node's data. More crashes would give the previous leader time to
+        # repair the damage, and so hide the bug.
         if phase is NodePhase.QUORUM or self._kind == "error" or not self._script.is_worth_continuing():
             return _observe_without_crashing(phase)
         if self._is_pinned:
@@ -208,12 +212,12 @@ class CrashSeries:
     def _run_phase_under_trap(
         self, choice: CrashChoice, *, swap_majority: bool = False
     ) -> tuple[str | None, tuple[str, ...]]:
-        """Runs the node until it makes one of the file system calls that were chosen for its crash.
+        """Lets the node work until it reaches one of the file system calls at which it should crash.
 
-        Meanwhile the node restarts, serves clients or runs maintenance. Returns two values:
+        The work depends on `choice.phase`: the node restarts, serves clients or runs maintenance. Returns two values:
 
-        - The call at which the node is now stopped, or None if it made none of the chosen calls.
-        - All distinct file system calls that the node has made meanwhile.
+        - The call at which the node is now stopped, or None if it reached none of them.
+        - All distinct file system calls that the node made on the way.
         """
         node, script = self._victim.name, self._script
         self._startup_points = self._list_startup_points(choice.phase)
@@ -231,11 +235,11 @@ class CrashSeries:
         return self._disks.close_trap(node), self._disks.trap_state(node).seen
 
     def _list_startup_points(self, phase: NodePhase) -> frozenset[str]:
-        """Returns the file system calls that must not trigger the crash while the node is still starting.
+        """Returns the file system calls at which the node must not be crashed until it has finished starting.
 
-        This matters only for a crash that is planned for later, while the node catches up. For example, a node may
-        rewrite its log when it starts, and again when it installs a snapshot. Only the second rewrite should trigger
-        the crash.
+        For example, a node may rewrite its log when it starts, and again when it installs a snapshot. To crash the node
+        while it catches up, we must let the first rewrite pass and stop it at the second. For crashes in any other
+        phase, the result is empty.
         """
         if phase is not NodePhase.CATCH_UP:
             return frozenset()
@@ -279,8 +283,8 @@ class CrashSeries:
         admin = self._ctx.admin
         for action in admin.maintenance_actions:
             self._last_maintenance_action = action
-            # Request the maintenance action from another thread. The request hangs if the node gets stopped at a system
-            # call.
+            # Ask the node to run the action, such as a compaction, from another thread. The request hangs as soon as
+            # our breakpoint stops the node, and this thread must then be free to crash the node.
             run_action = partial(admin.run_maintenance_action, self._victim.name, action)
             self._script.run_in_thread_until(run_action, self._has_trap_fired)
             if self._has_trap_fired():

@@ -2,12 +2,13 @@
 
 If the node keeps running, the damage stays. If the node stops, its files are repaired so that the run can go on.
 
-Even checksums cannot reveal some damage: a truncated log, a lost last block, or a flipped bit in the last record. Each
-looks as if a crash had interrupted a write. So a correct node starts without entries that it has acknowledged. Together
-with a lagging node, it could form a majority that lacks those entries.
+Some damage could make even a correct store lose data. For example, suppose that n1 and n2 have committed an entry, and
+n3 lags behind. The fault cuts that entry off n1's log. To n1 this looks like a write that a crash interrupted, even
+with checksums, so it starts without the entry. Now n1 and n3 form a majority that lacks the entry. Losing the last
+block or flipping a bit in the last record has the same effect.
 
-To prevent that loss, such damage waits until the cluster has acknowledged an update that was sent after the kill. A
-majority of undamaged nodes then has that update, and all entries before it.
+So before doing such damage, the fault kills n1 and waits until n2 and n3 commit a new update. Both then have that
+update, and all entries before it.
 
 See Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage", FAST 2018.
 """
@@ -153,8 +154,9 @@ class _DamageScript:
     def _choose_harmless_damage(self, earlier_copy: DataFolderCopy | None) -> ChosenDamage:
         """Chooses how to damage the killed node's files, such that a correct store loses no acknowledged update.
 
-        If the damage would make the node forget writes, this first waits for the other nodes to commit a new update.
-        Logs have no gaps, so a majority then holds all earlier writes too.
+        Some damage makes the node forget its latest log entries, so the other nodes must have those entries. To be sure
+        of that, this method waits until the others commit a new entry. A node that stores the new entry also stores all
+        entries before it.
 
         Raises `DamageSkippedError` if no file is suitable, or if no safe damage is possible.
         """
@@ -244,9 +246,10 @@ class _DamageScript:
         start_count = node.start_count
         if node.call_while_down(partial(self._undo_damage, damage)):
             repair = "the damage was undone"
-        # Fall back to the backup from before the damage. Restoring it makes the node forget all later writes, so those
-        # must be safe elsewhere. Wait until the other nodes commit a new update. Logs have no gaps, so a majority then
-        # has the earlier writes too.
+        # The damage cannot be undone, so restore the whole data folder from the backup. The node then forgets every
+        # entry that it stored since the backup, so a majority must have those entries without it. To be sure of that,
+        # first wait until the other nodes commit a new entry. A node that stores the new entry also stores all before
+        # it.
         elif self._await_newer_update() and node.call_while_down(
             lambda: node.start_count == start_count and self._restore_backup()
         ):

@@ -15,17 +15,17 @@ from __future__ import annotations
 from splitbrain.harness.util.units import SECOND
 
 MIN_AVAILABLE_TIME_SHARE = 1 / 3
-# New faults wait while throughput is below this fraction of the throughput without faults. A run needs only half of
-# this throughput to pass, which leaves a safety margin.
+# No new fault starts while the store's throughput is below 20 % of what it was before the faults. A run needs 10 % to
+# pass, so this leaves a safety margin.
 MIN_THROUGHPUT_SHARE = 0.2
-# For this long after the faults begin, each fault starts on time, even if the cluster is unavailable. So the first
-# faults can overlap as planned.
+# New faults are normally delayed while the cluster is unavailable. That rule does not apply for this long after the
+# faults begin, so that the first faults can overlap as planned.
 INITIAL_GRACE_NS = 4 * SECOND
 # Fault schedules assume that the cluster is unavailable for about this long after a fault.
 EXPECTED_OUTAGE_NS = 2 * SECOND
-# A run needs a minimum average throughput to pass. So new faults wait until a slow store has served enough updates to
-# stay above that minimum through this many long outages. Allowing for one outage would not do, because overlapping
-# faults can cause several elections in a row.
+# To pass, a run needs a minimum average throughput, and every outage lowers that average. So a store that recovers
+# slowly gets time to serve extra updates before the next fault. The extra updates must make up for this many outages.
+# One would not be enough, because overlapping faults can cause several elections in a row.
 RESERVE_OUTAGE_COUNT = 3
 # A pause between updates is an outage if it is this many times longer than usual, and exceeds `MIN_OUTAGE_NS`.
 # A fixed limit alone would not do, because long pauses between updates are normal at low request rates.
@@ -65,8 +65,9 @@ class FaultPacer:
         elapsed_ns = now_ns - faults_start_ns - grace_ns
         if self._available_ns < MIN_AVAILABLE_TIME_SHARE * elapsed_ns:
             return True
-        # If the store has had long outages, let it serve extra updates before the next fault. The run may end right
-        # after the next outage, and must still reach the minimum average throughput.
+        # A run passes only if its average throughput is high enough. A long outage just before the end could pull the
+        # average below that limit, with no time left to recover. So if this store has had long outages, require extra
+        # updates before the next fault starts.
         reserve_ns = RESERVE_OUTAGE_COUNT * max(0.0, self._longest_outage_ns - EXPECTED_OUTAGE_NS * time_scale)
         horizon_ns = min(elapsed_ns + reserve_ns, faults_end_ns - faults_start_ns - grace_ns)
         fault_free_updates = self._baseline_updates * horizon_ns / faults_start_ns

@@ -1,10 +1,13 @@
-"""Makes a node's disk run full or fail an fsync. A correct node then stops, since it cannot make updates durable.
+"""Simulates a full disk or a failing fsync. A correct node then stops, since it cannot make updates durable.
 
-On real nodes, every sync fails until the fault ends. For a full disk, the error is ENOSPC, as on file systems with
-delayed allocation.
+On real nodes, every sync fails until the fault ends, with EIO or, for a full disk, ENOSPC. That is realistic: a file
+system with delayed allocation may notice only at the sync that it has no space left.
 
-The node may exit by itself. When the fault ends, the node is killed if it still runs, and is then restarted. Its
-unsynced writes are removed in between, because the kernel may discard pages that it failed to write back.
+When the fault ends, three things happen:
+
+1. The node is killed, unless it has exited by itself.
+2. Its unsynced writes are removed, because the kernel may discard pages that it failed to write back.
+3. The node is restarted.
 """
 
 from __future__ import annotations

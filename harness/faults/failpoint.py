@@ -1,8 +1,9 @@
-"""Makes a node crash, stall or fail at a named failpoint in its own code, which a timed fault would rarely hit.
+"""Makes a node crash, stall or fail at a failpoint: a named place in its code, such as just before a write.
 
-The store must have failpoints, and its adapter must implement `arm_failpoint`. `raftnode/bodies.py` defines what each
-failpoint means, and any store that writes a log has equivalent points. A node that has exited at a failpoint is
-restarted when the fault is healed.
+A fault at a fixed time would rarely hit such a place. The store must have failpoints built in, and its adapter must
+implement `arm_failpoint`. A node that has exited at a failpoint is restarted when the fault ends.
+
+The failpoints are defined in `raftnode/bodies.py`. They are general enough for any store that writes a log.
 """
 
 from __future__ import annotations
@@ -45,7 +46,8 @@ FAILPOINT_METHODS = frozenset({"arm_failpoint", "fired_failpoints", "transfer_le
 # A failpoint in the write path fires at the n-th write. n is random, and this is its maximum.
 MAX_WRITES_BEFORE_FIRING = 40
 # Votes and snapshots are rare, so a failpoint in that code might never be reached. The harness therefore keeps
-# requesting an election or a snapshot until the failpoint fires. It sends one request per this many polls.
+# requesting an election or a snapshot while it polls whether the failpoint has fired. It repeats the request every 20
+# polls.
 POLLS_PER_REQUEST = 20
 
 

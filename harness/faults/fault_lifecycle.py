@@ -103,8 +103,8 @@ class FaultLifecycle:
     ) -> Result | None:
         """Calls `attempt` until it returns something other than None, and returns that result.
 
-        Gives up and returns None `grace_seconds` after the fault is due to end. The default is `EFFECT_GRACE_SECONDS`.
-        The extra time helps if attempts have failed only because another fault kept the target nodes down.
+        Polling continues for as long as this fault lasts, plus `grace_seconds`. After that, the result is None. The
+        extra time gives the fault a chance if its nodes were down, for example because another fault had killed them.
         """
         if grace_seconds is None:
             grace_seconds = EFFECT_GRACE_SECONDS

@@ -3,11 +3,9 @@
 The target is `one` node, the `leader`, a `minority`, a `majority`, `all` nodes, or the `followers`. Killing the
 followers leaves the leader without a majority.
 
-Several targets die one after another, as when a rack loses power. Generated faults wait up to 40 ms between two kills.
-The leader dies last.
+If there are several targets, they die shortly after one another, as when a rack loses power. The leader dies last.
 
-The simulator can also kill a node between two of its actions, such as writing an entry and sending a message. With the
-parameter `effects=3`, the node dies at its third action from now.
+The simulator can also kill a node in the middle of its work, for example between writing an entry and sending it.
 """
 
 from __future__ import annotations
@@ -104,11 +102,11 @@ def _kill_once_running(
 ) -> set[str]:
     """Kills the nodes, and records their process ids in `killed_pids`. Raises `TargetsDownError` if none was killed.
 
-    A node that is down is killed once it runs again. Without that wait, the exit status of an earlier kill could be
-    mistaken for proof that this kill worked.
+    If a node is already down, this waits for it to restart and then kills it. Otherwise the caller would see the exit
+    status of an earlier kill, and wrongly conclude that this kill worked.
 
-    Returns the names of the nodes that another fault, such as a disk error, may have made exit. The caller must not
-    count those exits as bugs.
+    Returns the nodes that were allowed to exit by themselves, for example because of an injected disk error. If one of
+    them exited just before the kill, that is not a bug.
     """
     excused: set[str] = set()
 
@@ -142,8 +140,8 @@ def _describe_exit_status(status: int | None) -> str:
 def await_new_processes(lifecycle: FaultLifecycle, killed: Sequence[ClusterNode], old_pids: dict[str, int]) -> None:
     """Reports the end of the fault, and waits until each killed node has restarted and accepted a connection."""
     new_pids = {node.name: node.pid for node in killed}
-    # A node counts as recovered once it has served after its restart, so remember those nodes. Waiting until all are up
-    # at once might never end, because the next fault can kill one again.
+    # Remember each node that has served since its restart, even if it is down again now. The next fault may kill a node
+    # at any time, so waiting until all nodes are up at the same moment might never end.
     serving_pids: dict[str, int] = {}
 
     def probe_all_restarted() -> Evidence | None:

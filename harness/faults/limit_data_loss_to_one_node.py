@@ -19,10 +19,10 @@ ONLY_ONE_DAMAGED_NODE = "files of another node were damaged before, and only one
 
 
 def select_node_to_lose_data(lifecycle: FaultLifecycle, ctx: FaultContext, target: str) -> ClusterNode | None:
-    """Returns the node whose data a fault may destroy. Normally that is `target`.
+    """Returns the node whose data a fault may destroy. That is `target`, unless another node is already damaged.
 
-    Only one node per role may lose data. So if another node with the same role was damaged before, that node replaces
-    `target`. But a node that the user chose by name cannot be replaced, and the result is then None.
+    Only one node of a replica group (role) may lose data. For example, if n1 was damaged earlier and `target` is n2,
+    the result is n1. If the user explicitly asked for n2, the result is None instead.
 
     The caller must hold the lock on membership changes.
     """

@@ -57,8 +57,8 @@ MEMBERSHIP_METHODS = frozenset({"cluster_members", "change_members"})
 MEMBERSHIP_CONTRACT = (
     "after change_members, cluster_members must return the new members as settled, with a higher index"
 )
-# After a membership change, the harness waits for a configuration whose log index is above a given index. Passing this
-# value accepts a configuration with any index.
+# `reconcile_membership` succeeds only once the committed configuration is newer than a given log index. Pass this value
+# as that index if an older configuration with the right members is good enough.
 ANY_CONFIGURATION_INDEX = -1
 
 

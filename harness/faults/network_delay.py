@@ -1,7 +1,8 @@
 """Delays all traffic on some links by a fixed time plus jitter, without loss or reordering, like TCP on a slow path.
 
-The kinds delay the links to and from the leader (`slow-leader`) or another node (`slow-one`), or all links
-(`slow-all`).
+- `slow-leader` delays the links to and from the leader.
+- `slow-one` delays the links to and from one randomly chosen node.
+- `slow-all` delays all links.
 """
 
 from __future__ import annotations

@@ -55,8 +55,9 @@ def _memory_fault_unsupported_reason(ctx: FaultContext) -> str | None:
 
 
 def restart_if_exited(node: ClusterNode, fault_id: str) -> None:
-    # Test for an exit and mark the node as down in one atomic step. If another fault restarted the node between those
-    # two, `start` below would launch a second copy, whose failure would be blamed on the store.
+    # This call checks whether the node has exited and marks it as down, all under one lock. Without the lock, another
+    # fault could restart the node just before we mark it as down. `start` would then launch a second process for the
+    # node. That process would fail, and the store would get the blame.
     node.claim_unexpected_exit()
     node.forbid_exit(fault_id)
     node.start()

@@ -236,8 +236,9 @@ def _bandwidth_delay_ns(fault: Fault) -> int:
 
 def _count_affected_messages(active_fault: SimulatedFault) -> int:
     """Returns how many messages on the fault's links have been affected by this kind of impairment so far."""
-    # For delays and bandwidth limits, count all messages on the links, because each one is affected. Do the same for
-    # duplication, because a simulated TCP link discards the duplicates, so they cannot be counted.
+    # A delay or a bandwidth limit affects every message, so return the number of all messages sent during such faults.
+    # Duplication uses that number too, because a simulated TCP link never delivers duplicates, and so has none to
+    # count.
     if active_fault.fault.family == "delay" or active_fault.fault.kind in {"bandwidth", "duplicate"}:
         return sum(link.impaired_path_count for link in active_fault.links)
     return sum(link.disturbed_count for link in active_fault.links)

@@ -39,8 +39,8 @@ SIDE_SEPARATOR = "/"
 # A partition between two groups of nodes has two forms. `all` cuts every link between the groups. `one` picks a node
 # from each group, and cuts only their link.
 KINDS_BETWEEN_SIDES = ("all", "one")
-# These partitions cut their target nodes off from the whole cluster. Other partitions, if limited to a group of nodes,
-# cut only links inside that group.
+# The `isolate-*` partitions cut their targets off from the whole cluster. For example, `partition:db:isolate-one` cuts
+# one db node off from all other nodes. In contrast, `partition:db:halves` cuts only links between db nodes.
 TARGET_BY_ISOLATION_KIND = {"isolate-leader": "leader", "isolate-one": "one", "isolate-all": "all"}
 # These fault types have several targets, but take only one of them down at a time.
 ROLLING_TYPES = frozenset({RESTART.name, VERSION.name})
@@ -85,10 +85,10 @@ def list_nodes_by_role_or_node_name(aim: str, topology: Topology) -> tuple[str, 
 
 
 def expand_fault_name_per_target(name: str, topology: Topology) -> list[list[str]]:
-    """Expands a name from `--faults` into specific faults, with one list for each targeted node or group of nodes.
+    """Expands a name from `--faults` into the specific faults that it stands for.
 
-    The results omit the fault type. For example, `kill:cache` may give `[["cache:one", "cache:all"]]`: kill one cache
-    node, or kill all of them.
+    For example, `kill:cache` may give `[["cache:one", "cache:all"]]`: kill one cache node, or kill all of them. There
+    is one inner list for each targeted node or group of nodes. The prefix `kill:` is left out.
 
     Raises `UsageError` if the name is invalid, or if no such fault is possible in this cluster.
     """
@@ -120,10 +120,11 @@ def expand_fault_name_per_target(name: str, topology: Topology) -> list[list[str
 
 
 def list_fault_variants_per_role(fault_type: str, kinds: Sequence[str], topology: Topology) -> list[list[str]]:
-    """Returns the possible faults for each role (group of nodes). For example, `app:one` hits one app node.
+    """Returns one list of possible faults for each role (group of nodes), such as `["app:one", "app:all"]`.
 
-    Some roles do not keep their data durably, so faults such as kills leave them out. Those roles are included only if
-    no role is durable, or if the user names them.
+    Kills and disk errors skip roles that are not durable, such as an in-memory cache, because those nodes would lose
+    their data. If no role is durable, none is skipped. The user can also name such a role explicitly, as in
+    `kill:cache`.
     """
     roles = topology.roles
     if fault_type in DATA_LOSING_TYPES:
@@ -183,12 +184,10 @@ def _expand_partition_between_sides(name: FaultName, topology: Topology) -> list
 
 
 def _list_variants_for_aim(fault_type: str, kinds: Sequence[str], aim: str, topology: Topology) -> list[str]:
-    """Returns the faults that are possible on the node or group of nodes named by `aim`.
+    """Returns those of the fault subtypes in `kinds` that are possible on the node or group of nodes `aim`.
 
-    For example, `aim="app"` and `kinds=["one"]` give `app:one`, which hits one app node.
-
-    Of two kinds with the same effect, only the first is kept. With a single app node, `one` and `all` are such a pair.
-    Exact repetitions in `kinds` are kept.
+    For example, `aim="app"` and `kinds=["one", "all"]` give `["app:one", "app:all"]`. If there is only one app node,
+    both mean the same, so only `app:one` is returned. A subtype that is listed twice is returned twice.
     """
     kind_by_effect: dict[_Effect, str] = {}
     variants = []
@@ -240,8 +239,9 @@ def _find_obstacle(fault_type: str, kind: str, aim: str, topology: Topology) -> 
     if _reaches_other_roles(fault_type, kind):
         other_count = len(topology.node_ids) - (len(nodes) if kind == "isolate-all" else 1)
         return None if other_count else f"{aim} has no links to other nodes"
-    # Each fault needs a minimum number of nodes. For a partition or a multi-step fault, count only the targeted nodes.
-    # For other faults, such as a kill, count all nodes that have the target's role.
+    # Check that there are enough nodes for this fault. A partition or a multi-step fault takes place among the targeted
+    # nodes, so only those count. For other faults, the target's whole group counts: `kill` on one of three db nodes
+    # counts as three nodes.
     node_count = len(nodes) if fault_type in {PARTITION.name, COMPOUND.name} else len(role.nodes)
     if not fault_fits_cluster(f"{fault_type}:{kind}", node_count):
         return f"{aim} has only {format_count(node_count, 'node')}"
@@ -275,7 +275,8 @@ def _describe_outage_limit(role: RoleLayout) -> str:
 
 def _explain_no_variant(fault_type: str, kinds: Sequence[str], aim: str, topology: Topology) -> str:
     aims = [aim] if aim else [role.name for role in topology.roles]
-    # No kind of this fault is possible. Give the reason for the last entry of `kinds`, which is the most general. The
-    # first entry targets the leader, so its reason might just be "has no leader".
+    # All subtypes of the fault, such as `leader` and `one`, are impossible here, but the message explains only one of
+    # them. Use the last, which is the most general. The first targets the leader, so its explanation might be just "has
+    # no leader".
     reasons = [_find_obstacle(fault_type, kinds[-1], name, topology) or f"{name} is not durable" for name in aims]
     return "; ".join(reasons)

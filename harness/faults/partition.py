@@ -90,8 +90,9 @@ def _select_blocked_edges(fault: Fault, leader: str, order: Sequence[str], previ
     half = len(order) // 2
     match fault.kind:
         case "halves" | "majority-minority":
-            # The partition splits the list `order` in two, and the first part is the minority. If the fault has a
-            # target node, move that node into the minority. Otherwise move the leader into the majority.
+            # Split the node list in two, with the minority first. A target node, such as the leader, belongs in the
+            # minority. A fault without a target is meant to leave the leader with its majority, so the leader goes into
+            # the second part.
             if targets := resolve_targets(fault, leader, order):
                 order = _swap_node_to_index(order, targets[0], 0)
             else:
@@ -256,11 +257,12 @@ def _probe_links_blocked(
 def _await_links_restored(
     lifecycle: FaultLifecycle, partitions: PartitionTracker, probed_pairs: Sequence[AddressPair], **heal_evidence: Any
 ) -> None:
-    """Reports the end of the partition, and waits until test packets get through again.
+    """Reports the end of the partition, and waits until test packets cross all of its links again.
 
-    Links that another fault still blocks are ignored. A link to a node that is down cannot be tested. At the timeout,
-    the recovery is accepted if at least one link works and only untestable links remain. The fault's report lists those
-    links.
+    Links that another fault still blocks are ignored.
+
+    A link cannot be tested while one of its nodes is down. If only such links are left at the timeout, the network
+    still counts as restored, provided that some link has worked. The report then lists the untested links.
     """
     restored: set[AddressPair] = set()
     # `still_blocked` holds the links on which the last probe was lost, although both ends were running.
@@ -429,8 +431,9 @@ PARTITION = FaultType(
     simulated=SimulatedImplementation(inject_simulated_partition, heal_simulated_partition),
     schedule_policy=SchedulePolicy(
         FaultTimeRanges(duration_seconds=(2.2, 3.2), gap_seconds=(0.9, 1.5)),
-        # `isolate-leader` appears twice in the lists below, because it can end in two ways. Either the old leader
-        # reaches all nodes again, or `leaders-apart` follows and keeps it cut off from the new leader.
+        # `isolate-leader` is listed twice, to test two ways in which it can end. In one, the old leader can reach all
+        # nodes again. In the other, the partition `leaders-apart` follows at once, and blocks the link between the old
+        # and the new leader.
         variants=(*COMMON_PARTITION_KINDS, "isolate-leader"),
         opening_variants=("halves", "isolate-leader", "leaders-apart", "isolate-one", "isolate-leader"),
         sample_variant=_sample_partition_variant,

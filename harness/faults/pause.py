@@ -24,8 +24,8 @@ from splitbrain.harness.util.text import join_with_and
 def _run_real_pause(lifecycle: FaultLifecycle, ctx: FaultContext, targets: FaultTargets) -> None:
     """Pauses the target nodes with SIGSTOP until the fault ends, and checks that the kernel shows them as stopped.
 
-    A target node that is down is paused when it restarts, but only until that check has succeeded. A node that restarts
-    later keeps running.
+    A target may be down at first. If it restarts while this check is still going on, it is paused too. If it restarts
+    after the check, it is left running.
     """
     nodes = [ctx.nodes[name] for name in targets.nodes]
     stopped_pids: dict[str, int] = {}

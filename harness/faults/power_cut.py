@@ -3,13 +3,8 @@
 Only a power cut exposes a node that acknowledges an update before it is on disk. `kill -9` cannot, because it leaves
 written data in the page cache.
 
-A real node is killed, and its unsynced writes are then removed from its files (see
-`harness/disk/disk_fault_interface.py`). With `survives=0`, all of them are removed. Any other value is a random seed
-that decides which writes survive, whole or torn.
-
-`power:unsynced-names` is a stricter form, which hits all nodes. It also undoes the creation, renaming or removal of a
-file if the directory was not synced. POSIX allows that, and the simulator's disk is always that strict. But many stores
-rely on the stronger guarantees of ext4 and XFS, so this form runs only if the user names it.
+To imitate a power cut, the harness kills the node and then removes unsynced writes from its files (see
+`harness/disk/disk_fault_interface.py`).
 """
 
 from __future__ import annotations
@@ -49,6 +44,10 @@ POWER_CUT_MECHANISM = "SIGKILL, then unsynced writes are removed from the data"
 # a file whenever the node syncs it.
 PREPARATION_NS = SECOND // 2
 MAX_SURVIVAL_SEED = 2**31
+# `power:unsynced-names` cuts the power of all nodes, and also loses changes to directories that were not synced. For
+# example, a newly created or renamed file can disappear, and a deleted one can come back. POSIX allows that, and the
+# simulator always does it. But many stores rely on ext4 and XFS being safer, so this fault runs only if the user names
+# it.
 UNSYNCED_NAMES = "unsynced-names"
 
 
@@ -84,6 +83,7 @@ def _run_real_power_cut(lifecycle: FaultLifecycle, ctx: FaultContext, targets: F
     """Cuts the nodes' power while they serve clients, so that a store that syncs too late loses updates."""
 
     def drop_unsynced_writes(name: str) -> Evidence | None:
+        # This random seed decides which unsynced writes survive, whole or torn. With 0, none of them survives.
         survival_seed = lifecycle.fault.parameters.get("survives", 0)
         strict_names = lifecycle.fault.kind == UNSYNCED_NAMES
         return ctx.nodes[name].call_while_down(

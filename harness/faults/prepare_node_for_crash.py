@@ -25,8 +25,8 @@ from splitbrain.harness.util.threads import map_in_threads
 POLL_INTERVAL_SECONDS = 0.02
 # After killing or starting nodes, the crash fault checks that the cluster works by waiting for this many updates.
 FEW_UPDATES = 5
-# If the crashed node is made the leader, the fault waits for this many updates. Clients are served from that node's
-# data meanwhile, so they can notice if some of it was lost.
+# After a crashed node has restarted, the fault may force it to become the leader. The fault then waits until clients
+# have completed this many updates. During that time they are served from the node's data, and can notice any loss.
 UPDATES_AS_LEADER = 25
 # This many updates are enough to trigger a snapshot, if the store's snapshot threshold is set low.
 MANY_UPDATES = 150
@@ -105,8 +105,9 @@ class CrashScript:
         if self.phase is NodePhase.CATCH_UP:
             self.await_many_updates()
             if not self._lifecycle.fault.parameters.get("spares_majority"):
-                # Make the lagging node catch up from a snapshot. The leader could still send the missing entries from
-                # its memory, so restart all other nodes to clear that memory.
+                # We want the lagging node to catch up from a snapshot. But a leader may keep the missing entries in
+                # memory, and send those instead. So restart every node except the lagging one, which clears their
+                # memory.
                 self.kill_nodes(self._others)
                 self.start_nodes(self._others)
             return
@@ -141,9 +142,9 @@ class CrashScript:
         self.start_nodes([self.victim, *self._others[: self._minority_size]])
 
     def promote_victim(self) -> None:
-        """Makes the crashed node the leader, so that clients can see whether its data is damaged.
+        """Makes the node that was crashed and restarted the leader, so that clients can see any damage to its data.
 
-        In many stores, clients see only the leader's data. For example, suppose that n1 has crashed and n2 leads:
+        In many stores, clients see only the leader's data. For example, to make n1 take over from n2:
 
         1. n3 is killed, and misses a few updates.
         2. n2 is paused, and n3 restarts.

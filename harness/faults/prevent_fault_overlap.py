@@ -32,10 +32,10 @@ class FaultSequencer:
         self._waiting_by_type: dict[str, list[Fault]] = {}
 
     def start_time_or_enqueue(self, fault: Fault, now_ns: int) -> int | None:
-        """Returns the fault's start time: its planned time, plus the delay that earlier faults have caused.
+        """Returns when the fault should start: its planned time, plus the delay that earlier faults have caused.
 
-        If the fault is due but the previous fault of its type is unfinished, queues the fault and returns None.
-        `record_progress` returns the queued fault once the previous one has finished.
+        Returns None if the fault is due but has to wait, for example a kill while the cluster is still recovering from
+        the previous kill. The fault is then put in a queue, and `record_progress` releases it after the recovery.
         """
         assert isinstance(fault.at, int)
         start_ns = fault.at + self.delay_ns_by_type[fault.family]

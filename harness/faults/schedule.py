@@ -55,8 +55,8 @@ PARTITION_RULE_BY_KILL_VARIANT = {
     # nodes that have lost their memory, and know only what is on disk.
     "all": KILL_DURING_ISOLATION,
     "majority": KILL_DURING_ISOLATION,
-    # Kill the followers while the link between the old and the new leader is cut. After the restart, the new leader can
-    # reach every follower except the old leader.
+    # Kill and restart the followers during a partition that cuts only the link between the old and the new leader. When
+    # the followers come back, both leaders can reach them, but the two leaders cannot reach each other.
     "followers": KillDuringPartition(("leaders-apart",), (1.3, 1.6), -0.3),
 }
 # Some kills are delayed so that they happen during a partition. The delay is at most this fraction of the period in
@@ -64,16 +64,16 @@ PARTITION_RULE_BY_KILL_VARIANT = {
 MAX_KILL_WAIT_SHARE = 0.25
 
 FIRST_FAULT_JITTER_SECONDS = (0.0, 0.5)
-# Every schedule begins with the same faults, so very short runs would all test the same thing. To avoid that, the seed
-# of a short run chooses the last fault of each type.
+# Every schedule begins with the same faults, so very short runs would all test the same thing. For variety, a short run
+# picks the last fault of each type by its seed instead.
 #
-# A run is short if its faults span less than 9 s. If only one fault of the type fits into the run, the limit is 12 s.
+# A run counts as short if it has less than 9 s for faults. For a type that fits in only once, it is less than 12 s.
 VARY_LAST_FAULT_BELOW_NS = 9 * SECOND
 VARY_ONLY_FAULT_BELOW_NS = 12 * SECOND
 # Node-killing faults of different types are at least this far apart, so that the cluster can elect a leader.
 GAP_BETWEEN_OUTAGES_NS = SECOND
-# The second of these partitions starts the moment that the first ends. The first isolates the leader, and the second
-# cuts its link to the new leader. So the old leader never hears from the new one.
+# `leaders-apart` starts the moment that `isolate-leader` ends. First the old leader is cut off from all nodes, and then
+# only from the new leader. With no gap in between, the old leader never hears from the new one.
 BACK_TO_BACK_VARIANTS = ["isolate-leader", "leaders-apart"]
 
 
@@ -129,8 +129,8 @@ def generate_schedule(
         faults.extend(_generate_timeline(settings, fault_type, _select_partitions(faults), outages))
     killing_types = [fault_type for fault_type in fault_types if fault_type in NODE_KILLING_TYPES]
     if not set(killing_types) <= {fault.family for fault in faults}:
-        # A fault type that kills nodes got no place in the schedule, because such faults must not overlap. Schedule all
-        # node-killing types again, and this time alternate between them.
+        # Faults that kill nodes must not overlap. So the types that were scheduled first, such as `kill`, have left no
+        # room for a later type, such as `power`. Schedule all these faults again, and let the types take turns.
         faults = [fault for fault in faults if fault.family not in NODE_KILLING_TYPES]
         faults += _generate_outages_round_robin(settings, killing_types, _select_partitions(faults))
     return tuple(sorted(faults, key=lambda fault: (_start_time_ns(fault), fault.id)))
@@ -266,18 +266,19 @@ def _generate_timeline(
 def _last_variant_of_short_run(
     settings: _ScheduleSettings, policy: SchedulePolicy, number: int, planned_variant: str
 ) -> str | None:
-    """Uses the seed to choose the last fault of a short run, for example `kill:one` or `kill:all`.
+    """Returns which fault should come last in a short run, such as "all" for a kill of all nodes.
 
-    Every run begins with the same faults, so short runs would otherwise all be alike. Returns None for a long run,
-    which has enough variety anyway.
+    Every schedule begins with the same faults, so short runs would all be alike. To vary them, the last fault depends
+    on the seed. Returns None for a long run, which has enough variety anyway.
     """
     seed = settings.seed
     variants = list(dict.fromkeys((*policy.opening_variants, *policy.variants, *policy.long_run_variants)))
     if number > 1 and settings.period_ns < VARY_LAST_FAULT_BELOW_NS:
         return variants[(seed + number - 2) % len(variants)]
     if number == 1 and settings.period_ns < VARY_ONLY_FAULT_BELOW_NS:
-        # The run has time for only one fault of this type, so the seed chooses its subtype. A third of the seeds hit
-        # the leader, a third keep `planned_variant`, and the rest cycle through all subtypes.
+        # Only one fault of this type fits into the run, so vary it with the seed. One run in three gets the fault that
+        # hits the leader, and one in three keeps the planned fault. The remaining runs go through all possible faults
+        # of this type in turn.
         candidates = (policy.leader_variant, planned_variant, variants[(seed // 3 + 1) % len(variants)])
         return candidates[seed % 3]
     return None

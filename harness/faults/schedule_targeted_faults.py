@@ -1,11 +1,11 @@
-"""Schedules faults that are limited to one node or one role (a named group of nodes), such as `kill:cache`.
+"""Schedules faults that hit only one node or one role (a named group of nodes), such as `kill:cache`.
 
-Each such fault is an ordinary `Fault` that uses two parameters:
+Such a fault is an ordinary `Fault`, and two of its parameters restrict it. For `kill:db:leader`:
 
-- `role` is the name of the role. If the fault targets the `leader`, it hits the leader of this role.
-- `order` lists the nodes that take part in the fault.
+- `role` is "db", so "leader" means the leader of the db nodes.
+- `order` lists only the db nodes, because a fault picks its nodes from this list.
 
-`parse_targeted_fault_names.py` lists which of these faults are possible. This module has no side effects.
+`parse_targeted_fault_names.py` works out which of these faults are possible. This module has no side effects.
 """
 
 from __future__ import annotations
@@ -42,10 +42,10 @@ class AimedPolicy(SchedulePolicy, frozen=True, kw_only=True):
     variants_by_aim: tuple[tuple[str, ...], ...] = ()
 
     def draw_round(self, rng: Random, *, is_first_round: bool) -> list[str]:
-        """Returns the next batch of faults to schedule, in random order: one for each node or group that is targeted.
+        """Picks one fault for each targeted node or group of nodes, and returns the picks in random order.
 
-        For example, a batch may hold `cache:one` (hit one cache node) and `app:all` (hit all app nodes). The first
-        batch prefers faults that hit a leader.
+        For example, for kills of cache and app nodes, the result may be `["app:all", "cache:one"]`: kill all app nodes,
+        and later one cache node. The first round prefers faults that hit a leader.
         """
         variants = [
             group[0] if is_first_round and "leader" in group[0].partition(":")[2] else rng.choice(group)
@@ -100,8 +100,8 @@ def _aim_at_nodes(fault: Fault, aim: str, topology: Topology) -> Fault:
         parameters[ROLE_PARAMETER] = role.name
     affects_all_links = is_isolation or (fault.family != PARTITION.name and FAULT_TYPES[fault.family].select_edges)
     if fault.family == CRASH.name:
-        # A crash fault may kill any node that its parameter `order` lists, for example to make another node lag. So
-        # list only the nodes that the fault is meant for.
+        # Besides the node that it crashes, this fault may kill other nodes to set up the crash. It picks them from its
+        # parameter `order`. So limit that list to the node or group that the user has named.
         parameters["order"] = nodes
         if role.limits_outages:
             parameters |= MINORITY_PARAMETERS
@@ -117,10 +117,11 @@ def _select_nodes_in_order(fault: Fault, nodes: Sequence[str]) -> tuple[str, ...
 def make_targeted_fault_schedule_policy(
     fault_type: str, topology: Topology, groups: Sequence[Sequence[str]] = ()
 ) -> AimedPolicy:
-    """Returns a policy that schedules and builds faults of this type for specific nodes or groups of nodes.
+    """Returns the scheduling rules for a fault type that is limited to certain nodes, as in `kill:app`.
 
-    Each list in `groups` holds alternative faults for one target. For example, `["app:one", "app:all"]` hits either one
-    or all of the app nodes. The policy schedules only the listed faults, but can build others on request.
+    `groups` says which faults to schedule, with one list of alternatives per target. For example, `[["app:one",
+    "app:all"]]` schedules faults on either one or all of the app nodes. The result's `build_fault` method also accepts
+    faults that are not in `groups`.
     """
     variants = tuple(variant for group in groups for variant in group)
     leader_variants = [variant for variant in variants if "leader" in variant.rpartition(":")[2]]

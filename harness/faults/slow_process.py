@@ -43,8 +43,8 @@ def _run_real_slowdown(lifecycle: FaultLifecycle, ctx: FaultContext, targets: Fa
         with node.suspend_temporarily() as is_serving:
             # The process state is read after the sleep, because the kernel may take a moment to stop the process.
             lifecycle.sleep_ns(stop_duration_ns)
-            # This fault slows a node by stopping it repeatedly, and counts the stops to prove that it works. So do not
-            # count a node that a `pause` fault has stopped anyway.
+            # Count this stop as proof that the slowdown works, but only if we caused it. A node that a `pause` fault
+            # has frozen would look stopped anyway, and `is_up` is False for such a node.
             if is_serving and node.is_up and node.runtime.is_stopped():
                 stop_counts[node.name] += 1
 

@@ -266,8 +266,8 @@ class FaultScheduler:
         if bound_fault is None:
             return MissedFault(fault.id, f"{', '.join(fault.targets)} refers to a fault that has affected no node yet")
         delay_ns = 0 if trigger_event else self._sequencer.delay_ns_by_type[fault.family]
-        # Skip a postponed fault if it would end after the time for faults is over. A multi-step fault such as `crash`
-        # has no fixed end, so only its start is checked.
+        # Earlier delays may have pushed this fault so far back that it would end too late in the run. If so, skip it. A
+        # fault such as `crash` ends whenever its steps are done, so it is skipped only if it would start too late.
         last_planned_time = fault.at if FAULT_TYPES[fault.family].exclusive else fault.until
         if delay_ns and isinstance(last_planned_time, int) and last_planned_time + delay_ns > self._faults_end_ns:
             return MissedFault(fault.id, NO_TIME_LEFT)

@@ -33,9 +33,9 @@ UPDATES_PER_SAMPLE = 2
 # Polling faster would slow the node down, because the disk daemon handles both the polls and the node's system calls.
 TRAP_POLL_SECONDS = 0.005
 
-# To detect that a restarted node starts an election, the harness watches for a file system call after an idle period.
-# The period is this fraction of the time that a leader failover takes. It must be longer than any pause during startup,
-# but shorter than an election timeout.
+# A restarted node makes file system calls while it starts, and then goes quiet until its election timer fires. So the
+# first call after a long pause marks the start of an election. The pause must last at least this fraction of a leader
+# failover. That is meant to be longer than any pause during startup, but shorter than an election timeout.
 IDLE_SHARE = 1 / 5
 # A disk is stalled for this fraction of the time that the cluster needs to replace a leader. The stall then lasts
 # several heartbeats, but less than an election timeout.
@@ -151,8 +151,9 @@ async def wait_until_all_blocked(script: Script, blockers: Sequence[SyncBlocker]
     """Waits until every blocker has blocked its node, and returns whether that happened in time."""
 
     def are_all_nodes_blocked() -> bool:
-        # Call `is_node_blocked` on every blocker, because the call has a side effect: it lets a starting node continue
-        # to its next file system call. That is why this uses `sum`, since `all` would stop at the first False.
+        # Check every node, even if an earlier one is not blocked yet. A starting node stops at each file system call,
+        # and continues only when `is_node_blocked` is called for it. So use `sum`, because `all` would stop at the
+        # first False.
         return sum(blocker.is_node_blocked() for blocker in blockers) == len(blockers)
 
     if not await script.wait_until(are_all_nodes_blocked, timeout_seconds, TRAP_POLL_SECONDS):

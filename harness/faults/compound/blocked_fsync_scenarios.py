@@ -29,8 +29,8 @@ from splitbrain.harness.faults.compound.restart_scenarios import cut_power_of_fo
 from splitbrain.harness.faults.compound.run_on_real_nodes import RealControls, get_real_cluster_controls
 from splitbrain.harness.faults.compound.scenario_scripting_api import Script, ScriptAbortedError
 
-# A cut-off leader gets some time to append entries that it cannot commit. It gets this fraction of the time that a
-# leader failover takes, which is just under one election timeout.
+# A leader that is cut off gets just under one election timeout to append entries that it can never commit. The value is
+# a fraction of the time that a leader failover takes.
 TAIL_SHARE = 0.4
 
 ELECTION_FAULT_TYPES = frozenset({"partition", "kill", "pause", "power", "stall"})
@@ -57,14 +57,13 @@ async def request_votes_twice_in_one_term(script: Script) -> None:
     script.controls.prepare_power_cut(voters)
     log_sync = await identify_log_fsync(script)
 
-    # Set up two candidates that will campaign in the same term. First kill the nodes that will vote later. Their logs
-    # fall behind, so they can vote for either candidate.
-    #
-    # Then keep both candidates from requesting votes yet, by blocking the sync of their own vote. A store with pre-vote
-    # does not get that far anyway, because the killed nodes do not respond.
+    # The goal is to have two candidates campaign in the same term. First kill the nodes that will be the voters. Their
+    # logs fall behind, so they can later vote for either candidate.
     outage = script.kill(*voters)
     await script.wait_for_updates(2, script.failover_seconds)
     rival_outage = script.kill(rival)
+    # Keep both candidates from requesting votes yet. A candidate first saves its vote for itself, so block that write.
+    # In a store with pre-vote, a candidate does not even get that far, because the killed voters do not respond.
     campaigns = [CampaignBlocker(script, rival), CampaignBlocker(script, favorite)]
     for node in bystanders:
         script.kill(node)
@@ -87,8 +86,9 @@ async def request_votes_twice_in_one_term(script: Script) -> None:
         raise ScriptAbortedError
     term = script.controls.leader_term(favorite)
     outage = script.cut_power(*voters)
-    # Next, the rival candidate asks the same nodes for their votes. Isolate the winner first, because nodes that hear
-    # its heartbeats would refuse the rival even if they had forgotten their votes.
+    # The voters have just elected one candidate and lost power. Now test whether they vote again in the same term, for
+    # its rival. Isolate the winner first. Voters that hear a leader's heartbeats would refuse the rival anyway, which
+    # would hide the bug.
     favorite_isolation = script.isolate(favorite)
     script.undo(*(blocker.active_injection for blocker in voter_blockers), rival_isolation, outage)
     await script.wait_until_serving(voters)
@@ -99,8 +99,8 @@ async def request_votes_twice_in_one_term(script: Script) -> None:
 
     await script.wait_for_updates()
     script.undo(favorite_isolation)
-    # A buggy store now has two leaders in one term. Give the first leader time to reconnect after its isolation, so
-    # that the nodes hear from both leaders.
+    # The voters have elected a second leader in the same term, which only a buggy store allows. The first leader was
+    # isolated until now. Give it time to reconnect, so that the nodes hear from both leaders.
     await script.sleep(STALL_SHARE * script.failover_seconds)
     script.undo_all()
     await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS)
@@ -128,11 +128,10 @@ async def reenact_raft_figure_8(script: Script) -> None:
     outages = (script.kill(first), script.cut_power(*voters))
     script.undo(*(blocker.active_injection for blocker in blockers), isolation, *outages)
 
-    # Figure 8 (c) of the Raft paper: the first leader is reelected, and replicates entries from its old term. Its log
-    # syncs are blocked, so that it cannot send an entry of the new term along with them.
-    #
-    # `prepare_power_cut` is called here for step (d), in which the voters lose power a second time.
-    script.controls.prepare_power_cut(voters)
+    # Figure 8 (c) of the Raft paper: the first leader is reelected, and replicates only entries from its old term. It
+    # must not send an entry of its new term along with them. So hold it up just as it writes that entry, by blocking
+    # its log syncs.
+    script.controls.prepare_power_cut(voters)  # The voters lose power again in step (d) below.
     await script.wait_until_serving([first, *voters])
     first_blocker, *voter_blockers = [SyncBlocker(script, node, log_sync) for node in (first, *voters)]
     if await release_syncs_one_by_one_until_elected(script, [first_blocker, *voter_blockers]) is not first_blocker:
@@ -153,8 +152,8 @@ async def reenact_raft_figure_8(script: Script) -> None:
     script.undo(*(blocker.active_injection for blocker in voter_blockers), outage, second_outage)
     await script.wait_until_serving([second, *voters])
     if await script.wait_for_leader(script.other_nodes(first)) != second:
-        # The node with the conflicting log has lost the election, because the voters have a newer entry. So no entries
-        # can be overwritten, and there is nothing left to test.
+        # In figure 8 (d) of the Raft paper, the second leader is reelected and overwrites the voters' entries. Here it
+        # has lost the election instead, because the voters have a newer entry. So there is nothing left to test.
         return
     await script.wait_for_updates()
     script.undo(pause, *bystander_outages)
@@ -175,17 +174,18 @@ async def send_commit_index_before_log_repair(script: Script) -> None:
     # election.
     outage = script.kill(old_leader)
     leader = await script.wait_for_leader(script.other_nodes(old_leader))
-    # Wait for just one update, so that the new commit index stays low. The old leader should then have an uncommitted
-    # entry of its own at that index. A buggy store commits that stale entry when the old leader returns and learns the
-    # index.
+    # The old leader is down, and its log ends with entries that were never committed. Let the new leader commit just
+    # one update, so that its commit index points at one of those stale entries. When the old leader returns and learns
+    # this index, a buggy store commits the stale entry.
     await script.wait_for_updates(1)
     blocker = SyncBlocker(script, leader, ANY_SYNC)
     script.undo(outgoing_block)
     await blocker.wait_until_blocked(script.failover_seconds)
-    # Isolate a minority, so that the new leader needs the old leader's acknowledgement for every commit.
+    # Isolate a minority, so that the new leader cannot commit anything without the old leader.
     #
-    # This preserves the evidence if the old leader wrongly commits its stale entries. That node then rejects the new
-    # entries, so all commits stop. Without commits, no new snapshot overwrites its wrong data before clients read it.
+    # The purpose is to keep the bug visible. If the old leader has wrongly committed stale entries, it rejects the
+    # entries that should replace them. All commits then stop, so the new leader takes no new snapshot. Such a snapshot
+    # would overwrite the old leader's wrong data before any client could read it.
     script.isolate(*script.largest_minority(leader, old_leader))
     script.undo(outage)
     await script.wait_until_serving([old_leader])
@@ -205,8 +205,9 @@ async def cut_leader_power_during_sync(script: Script) -> None:
     """Finds leaders that count themselves toward a majority before they have synced the entry."""
     leader = await script.wait_for_stable_leader()
     script.controls.prepare_power_cut([leader])
-    # Take a minority down, so that new entries reach a majority only if the leader's own copy counts. Those nodes are
-    # killed rather than partitioned, because TCP would deliver the entries after a partition.
+    # Kill a minority, so that the leader can reach a majority only by counting itself. A buggy leader does that before
+    # it has synced the entry. The killed nodes must never get the entry, so a partition would not do: TCP would deliver
+    # the entry once the partition heals.
     lagging_nodes = script.largest_minority(leader)
     absence = script.kill(*lagging_nodes)
     outage = await cut_power_during_sync(script, [leader])

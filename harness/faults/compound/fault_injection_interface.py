@@ -42,18 +42,18 @@ class ClusterControls(Protocol):
     def await_progress(self, condition: Callable[[], bool], timeout_seconds: float, /) -> bool:
         """Waits until the condition holds or the timeout expires, and returns whether the condition holds.
 
-        On real nodes, the wait wakes up when an update is acknowledged or a node starts to serve. So the condition must
-        not depend on anything else. The simulator does not wait here, and only checks the condition once.
+        The condition may depend only on acknowledged updates and on which nodes are serving, because no other change
+        ends the wait. In the simulator, this method checks the condition once and returns at once.
         """
         ...
 
     def block_links(self, edges: Sequence[Edge]) -> Injection: ...
 
     def hold_messages(self, edges: Sequence[Edge], window_seconds: float | None) -> Injection:
-        """Holds back the messages on these links, and delivers them when the fault is undone.
+        """Queues the messages on these links, and delivers them when the fault is undone.
 
-        With `window_seconds=0.1`, for example, only the messages of the next 0.1 s are kept. Later messages are
-        dropped, if the network supports that.
+        With `window_seconds=0.1`, only the messages of the next 0.1 s are queued. Later messages are dropped, if the
+        network supports that.
         """
         ...
 

@@ -91,8 +91,9 @@ async def deliver_stale_connection_after_failover(script: Script) -> None:
     follower, *other_followers = script.other_nodes(leader, *lagging_nodes)
     held_connection = script.hold_connection(leader, follower)
     await script.wait_for_updates()
-    # Isolate a minority, so that every commit needs an acknowledgement from `follower`. One connection from the leader
-    # to `follower` is stalled, so commits continue only if the leader uses another connection.
+    # Isolate a minority, so that the leader cannot commit without `follower`. We have stalled one of the leader's
+    # connections to `follower`. So any further commit means that newer requests have overtaken the stalled ones on a
+    # second connection.
     lag = script.isolate(*lagging_nodes)
     await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS, timeout_seconds=1.5 * script.failover_seconds)
     script.pause(leader)

@@ -38,8 +38,8 @@ async def cut_power_of_followers(script: Script, *, during_sync: bool = False) -
     successor = await script.wait_for_leader(followers)
     await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS)
     script.undo(slow_links)
-    # Force another election, and reconnect the old leader for it. If the power cut made the followers forget their
-    # term, the old leader could wrongly win.
+    # Force another election, and let the old leader take part. Correct followers remember the newer term, and reject
+    # the old leader. If the power cut made them forget that term, they could wrongly accept it as their leader again.
     script.isolate(successor)
     script.undo(isolation)
     await script.wait_for_successor(successor)

@@ -106,8 +106,9 @@ class SimulatedControls:
         )
         active = SimulatedFault(fault, tuple(nodes), [ctx.network.peers[source][target] for source, target in edges])
         fault_type.simulated.inject(ctx, active)
-        # A simulated fault reports whether it took effect only in the result of `heal`. So `heal` is needed twice: to
-        # undo the fault, and to learn whether it worked. `cache` makes the second call reuse the first result.
+        # The simulator's `heal` does two things: it undoes the fault, and returns whether the fault had any effect. An
+        # `Injection` needs a separate function for each. Both share one cached call, so that the fault is undone only
+        # once.
         heal_once = cache(lambda: fault_type.simulated.heal(ctx, active))
         return Injection(fault_type.name, heal_once, lambda: any(heal_once().values()) or None)
 

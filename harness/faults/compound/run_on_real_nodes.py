@@ -66,8 +66,9 @@ class RealControls:
         try:
             undo = self._impair_links(pairs, impairment)
         except HostError:
-            # The TCP proxy does not support this packet fault, so use a partition instead. The effect is the same,
-            # because the proxy buffers data during a partition and delivers it afterwards.
+            # Holding back packets is not supported if the nodes talk through the TCP proxy. Use a partition instead.
+            # That holds back the messages too, because the proxy buffers data during a partition and delivers it
+            # afterwards.
             return self.block_links(edges)
         return Injection(
             "held messages", undo, lambda: self._verify_links_blocked(self.ctx.partitions.filter_unpartitioned(pairs))
@@ -75,8 +76,8 @@ class RealControls:
 
     def hold_connection(self, edge: Edge) -> Injection:
         undo = self._impair_links(self._edges_to_node_addresses([edge]), {"held_connection": 1.0})
-        # There is no check that the stall works. Only one of the store's own connections is stalled, so a test packet
-        # would get through.
+        # Other network faults are verified by sending a probe over the link, but this one cannot be. It stalls only one
+        # of the store's TCP connections, so a probe would get through.
         return Injection("held connection", undo, lambda: None)
 
     def delay_messages(self, edges: Sequence[Edge], seconds: float) -> Injection:

@@ -190,9 +190,10 @@ class Script:
         claimants = [
             node for node in responsive_nodes if terms[node] and (node, terms[node]) not in self._obsolete_claims
         ]
-        # Remember each (leader, term), so that a deposed leader that still claims that term can be ignored later. Skip
-        # term 1, because a store without terms always reports 1. A reelected leader of that store would be mistaken for
-        # a deposed one.
+        # Remember each leader with its term. If a deposed leader later claims the same term, it can be ignored.
+        #
+        # Do not remember term 1, because a store without terms always reports 1. In such a store, we would otherwise
+        # ignore a former leader even after it has been elected again.
         self._claims.update((node, terms[node]) for node in claimants if terms[node] > 1)
         return max(claimants, key=terms.__getitem__, default=None)
 

@@ -48,10 +48,13 @@ async def pause_leader_past_failover(script: Script) -> None:
 
 
 async def stop_leader_clock_past_failover(script: Script) -> None:
-    """Stops the leader's clock, gets the leader replaced, and then delivers its followers' old responses to it.
+    """Tests whether a deposed leader serves stale reads while its clock is stopped.
 
-    Before serving a read, a leader must ask a majority whether it still leads. This finds leaders that skip that check,
-    or that count responses to earlier requests.
+    With its clock stopped, the leader never times out, so it believes that it still leads after it has been replaced.
+    It then receives old responses from its followers, which were held back.
+
+    A correct leader confirms with a majority that it still leads before each read. A buggy one skips that check, or
+    takes the old responses as confirmation.
     """
     leader = await script.wait_for_stable_leader()
     responses = await _hold_responses_to_leader(script, leader)

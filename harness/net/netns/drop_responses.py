@@ -1,8 +1,10 @@
 """Drops the TCP payload in one direction of a link, while connections still open and close as usual.
 
-This lets a client's operation take effect without the client receiving the response. A partition could not do that: no
-new connection opens across it, so a client that connects for each operation would never send its request. nft(8) shows
-the table like this:
+This lets a client's operation take effect without the client receiving the response. A partition could not do that,
+because it also blocks new connections. A client that connects for each operation would never send its request.
+
+The nftables table below does the dropping. Its set `mute` holds the (source, target) addresses of the affected links.
+The rate limit is a trick to let the first N packets through, and drop the rest.
 
     table bridge NAME-mute {
         flags owner

@@ -74,8 +74,8 @@ class ImpairmentController:
         self._table_name = table_name
         self._bridge = bridge
         self._has_host_addresses = has_host_addresses
-        # These numbers give each new daemon's network interface a fresh name. Reusing a name could fail, because the
-        # kernel frees the old name only after a while.
+        # Each time that `packet_fault_daemon.py` is started, it gets a network interface with the next number in its
+        # name. Reusing the previous name could fail, because the kernel takes a while to free it.
         self._port_numbers = itertools.count(1)
         # The daemon is started for the first packet fault. It then keeps running, so that later faults start sooner.
         self._daemon: subprocess.Popen[bytes] | None = None
@@ -278,9 +278,9 @@ def _open_packet_socket() -> socket.socket:
         interfaces.await_carrier(DAEMON_INTERFACE_NAME)
     packet_socket = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(ETH_P_ALL))
     packet_socket.bind((DAEMON_INTERFACE_NAME, ETH_P_ALL))
-    # On a veth pair, Linux skips computing checksums, and only marks the packet as not needing a check. This option
-    # preserves that mark in a virtio header. Without the mark, the receiver would reject the frames that the daemon
-    # forwards.
+    # This socket reads packets from a veth pair and sends them on. On a veth pair, Linux does not compute checksums,
+    # and instead flags each packet as needing no check. PACKET_VNET_HDR passes that flag along in a virtio header.
+    # Without the flag, the receiver would reject the packets for their bad checksums.
     packet_socket.setsockopt(SOL_PACKET, PACKET_VNET_HDR, 1)
     packet_socket.setsockopt(SOL_PACKET, PACKET_IGNORE_OUTGOING, 1)
     packet_socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)

@@ -3,8 +3,8 @@
 The port is overwritten in the program's memory, and the kernel then executes the call. So non-blocking sockets,
 timeouts and signals behave as usual.
 
-The changed port stays in the program's memory, so the program may use it in a later connect(). `relays.py` then
-translates it back to the original port.
+The original port is not restored afterwards. If the program reuses the same address struct, its next connect()
+therefore names the proxy's port. `relays.py` recognizes that port, and looks up the real one.
 
 UDP and TCP Fast Open through sendto(2) are not redirected.
 """

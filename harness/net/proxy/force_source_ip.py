@@ -94,8 +94,9 @@ def _bind_next_socket(listener: ConnectListener, source_address: str, subnet: ip
         try:
             bind_intercepted_socket(connect, source_address)
         except OSError as error:
-            # Binding usually fails because the client process was killed or has closed the socket. Make its connect()
-            # fail too, because a connection from the wrong address would bypass the partitions.
+            # The socket could not be given its source address, most likely because the client was killed or has closed
+            # it. Make the connect() fail too. Partitions block traffic by IP address, so a connection from any other
+            # address would get past them.
             listener.fail_call(connect.call, error.errno or errno.EINVAL)
             return
     listener.continue_call(connect.call)

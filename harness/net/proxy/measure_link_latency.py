@@ -45,8 +45,8 @@ class LinkProbe:
 
     def close(self) -> None:
         """Ends the probe, and closes its sockets."""
-        # Latency is measured by sending one byte. On a busy machine, that byte may have arrived without being read yet.
-        # So read from the socket once more before closing it.
+        # On a busy machine, the probe's byte may have arrived without being read yet. Check once more before closing,
+        # or a working link would be reported as blocked.
         if self.latency_ms is None:
             self._stream.read_from_source()
             self._stream.deliver_due_chunks()

@@ -165,11 +165,11 @@ class TcpRelay:
         return True
 
     def connect_to_waiting_client(self, client_address: SocketAddress) -> None:
-        """Completes a client's connect() that has been hanging since a partition.
+        """Completes a client's connect() that was left hanging by a partition, now that the partition has healed.
 
-        Without this, the client would wait for its next SYN retransmission, which can take long. So the proxy connects
-        to the client's socket from its own side. TCP merges the two attempts into one connection ("simultaneous open",
-        RFC 9293).
+        The client would otherwise wait for its next SYN retransmission, which can take long. So the proxy calls
+        connect() too, from the relay's port to the client's port. TCP merges the two attempts into one connection
+        ("simultaneous open", RFC 9293).
         """
         client_socket = _configure_relay_socket(socket.socket())
         client_socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)

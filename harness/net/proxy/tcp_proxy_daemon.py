@@ -73,8 +73,8 @@ class ProxyDaemon(ReapingRpcServer):
         self._relays = RelayNetwork(self.loop)
         self._subnet_prefix = subnet_prefix
         self._open_file_limits = open_file_limits
-        # This set holds the IP addresses at which the daemon has started a process. Connectivity checks skip all other
-        # addresses.
+        # This set holds the IP addresses of the nodes and clients that have been started. Only links between these
+        # addresses are probed, because no process uses the other links.
         self._existing_addresses: set[str] = set()
 
     def self_test_and_serve(self) -> None:
