@@ -25,7 +25,7 @@ from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.units import SECOND
 from tests.support.harness.cli import RunCli
 from tests.support.harness.installed_stores import skip_unless_installed
-from tests.support.harness.local_clusters import NODES, ClusterObserver, make_fault, open_cluster_in
+from tests.support.harness.local_clusters import NODES, ClusterObserver, eventually, make_fault, open_cluster_in
 
 STORES = (
     "etcd",
@@ -47,6 +47,12 @@ def prepare_or_skip(name: str) -> PreparedAdapter:
         pytest.skip(str(error))
     assert set(adapter.capabilities.packages) == set(SHIPPED_ADAPTERS[name].required_packages.values())
     return adapter
+
+
+def count_logged_redis_appends(run_folder: Path) -> list[int]:
+    """Returns, for each node, how many appends Redis has written to its append-only file."""
+    log_folders = [run_folder / "nodes" / node / "data" / "appendonlydir" for node in NODES]
+    return [sum(log.read_bytes().count(b"RPUSH") for log in folder.glob("*.aof")) for folder in log_folders]
 
 
 class NodeClients:
@@ -87,6 +93,9 @@ def test_a_store_serves_all_operations_and_keeps_its_data_when_all_nodes_are_kil
             assert clients.run_operation(node, "append", "a", number).status == 200
         assert clients.read_at_all_nodes("read", "r") == dict.fromkeys(NODES, 2)
         assert clients.read_at_all_nodes("elements", "a") == {node: [1, 2, 3] for node in NODES}
+        if name == "redis":
+            # By default, Redis acknowledges an update before writing it to its log if an fsync is still running.
+            eventually(lambda: count_logged_redis_appends(tmp_path) == [3] * len(NODES), "the appends are in all logs")
         kill = make_fault("kill", "kill", "all")
         observer.inject(kill)
         observer.await_phase(kill, FaultPhase.TOOK_EFFECT)
