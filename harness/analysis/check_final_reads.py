@@ -25,7 +25,8 @@ def check_final_state(events: list[Event], check_events: Callable[[list[Event]],
     verdict = check_events(updates_and_final_reads)
     if verdict.verdict != "invalid":
         return verdict
-    agreed_reads = _find_agreed_reads(events)
+    changed_keys = _find_keys_with_new_final_result(events)
+    agreed_reads = [read for read in _find_agreed_reads(events) if read[0]["key"] in changed_keys]
     repeats = {id(event) for read in _find_repeated_results(events, agreed_reads) for event in read}
     if not repeats:
         return verdict
@@ -35,10 +36,13 @@ def check_final_state(events: list[Event], check_events: Callable[[list[Event]],
     remaining_verdict = check_events(remaining)
     if remaining_verdict.verdict == "invalid":
         return remaining_verdict
-    # The new results must also be later states than the agreed ones. Otherwise a node has lost an update.
-    included = {id(event) for event in remaining} | {id(event) for read in agreed_reads for event in read}
-    if check_events([event for event in events if id(event) in included]).verdict != "valid":
-        return verdict
+    # The agreed results must include all acknowledged updates, and the new results must be later states.
+    agreed = {id(event) for read in agreed_reads for event in read}
+    updates = [event for op in _pair_events(events) if not _is_read(op[0]) for event in op]
+    for other_events in (updates, remaining):
+        included = agreed | {id(event) for event in other_events}
+        if check_events([event for event in events if id(event) in included]).verdict != "valid":
+            return verdict
     reason = (
         "an update with an unknown outcome took effect only during the final reads, so they cannot show whether all"
         " nodes caught up; repeat the run"
@@ -48,17 +52,36 @@ def check_final_state(events: list[Event], check_events: Callable[[list[Event]],
     )
 
 
+def _find_keys_with_new_final_result(events: list[Event]) -> set[Any]:
+    """Returns the keys that have an indeterminate update, and a final result that no earlier read has returned."""
+    keys_with_unknown_update, keys_with_new_result = set(), set()
+    earlier_results = set()
+    for invocation, completion in _pair_events(events):
+        if not _is_read(invocation):
+            if completion["type"] == "info":
+                keys_with_unknown_update.add(invocation["key"])
+        elif completion["type"] == "ok":
+            result = (_describe_request(invocation), order_independent_repr(completion["value"]))
+            if not invocation.get("final"):
+                earlier_results.add(result)
+            elif result not in earlier_results:
+                keys_with_new_result.add(invocation["key"])
+    return keys_with_unknown_update & keys_with_new_result
+
+
 def _find_agreed_reads(events: list[Event]) -> list[Operation]:
     """Returns each node's last reads before the final reads, for the keys on which all those reads agreed.
 
-    Only reads that completed after the last update count, and only if a final read repeats their request.
+    Only reads that began after the last update had completed count, and only if a final read repeats their request.
     """
     final_requests = {_describe_request(event) for event in events if event["type"] == "invoke" and event.get("final")}
     last_reads: dict[tuple[str, Any], Operation] = {}
+    last_update_ns = 0
     for invocation, completion in _pair_events(events):
         if not _is_read(invocation):
             last_reads.clear()
-        elif completion["type"] == "ok" and not invocation.get("final"):
+            last_update_ns = completion["t"]
+        elif completion["type"] == "ok" and not invocation.get("final") and invocation["t"] >= last_update_ns:
             request = _describe_request(invocation)
             if request in final_requests:
                 last_reads[request, completion.get("node")] = (invocation, completion)

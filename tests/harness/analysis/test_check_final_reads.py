@@ -60,6 +60,11 @@ DIVERGED_AT_END = [final_read("n1", 7, key="r2"), final_read("n2", None, key="r2
             id="a node rolls back an update that all had",
         ),
         pytest.param(
+            [*CONVERGED, read("n3", 3), read("n3", 2), final_read("n1", 3), final_read("n2", 2)],
+            "invalid",
+            id="the update was seen before the final reads",
+        ),
+        pytest.param(
             [*CONVERGED, read("n1", 3), read("n3", 2), final_read("n3", 3), final_read("n2", 2)],
             "invalid",
             id="the nodes never agreed",
@@ -119,3 +124,19 @@ def test_totally_available_store_may_not_return_to_an_overwritten_value() -> Non
     history = make_history([*CONVERGED, final_read("n1", 1), final_read("n2", 2)], "txn-rw-register")
     consistency = parse_consistency_model("totally available read committed")
     assert check_workload_history("txn-rw-register", history, consistency, check).verdict == "invalid"
+
+
+def test_node_that_lacks_an_acknowledged_element_is_not_merely_lagging() -> None:
+    adds = [{**update(element, outcome), "f": "add"} for element, outcome in ((1, "ok"), (2, "ok"), (3, "info"))]
+    reads = [read("n1", [1]), read("n2", [1]), final_read("n1", [1, 2]), final_read("n2", [1])]
+    assert (
+        check_workload_history("set", make_history([*adds, *reads], "set"), "stale reads", check).verdict == "invalid"
+    )
+
+
+def test_read_that_overlaps_an_acknowledged_update_shows_no_agreement() -> None:
+    operations = [update(3, "info"), update(1), update(2), read("n2", 1), final_read("n1", 2), final_read("n2", 1)]
+    events = make_history(operations)
+    events.insert(4, events.pop(6))  # The read now begins before the write of 2.
+    events = [{**event, "t": 10 * index, "i": index} for index, event in enumerate(events)]
+    assert check_workload_history("register", events, "stale reads", check).verdict == "invalid"
