@@ -1,4 +1,7 @@
-"""Defines the outcomes of a run, and the checks that contribute to them."""
+"""Defines the outcomes of a run, and the checks that contribute to them.
+
+The outcome of a run is decided by `analyze_run` in `harness/analysis/analyze.py`.
+"""
 
 from enum import StrEnum
 

@@ -98,9 +98,9 @@ def _linearize_queue_operations(problem: Problem, matching: Matching) -> Valid |
     empty_take_gaps = linearize_removals_that_found_empty(problem, matching)
     if isinstance(empty_take_gaps, Invalid):
         return empty_take_gaps
-    # Each dequeue that found the queue empty now has a moment at which it takes effect. Cut the history into segments
-    # at these moments. No element has to stay in the queue across a cut: it can either leave before the cut or enter
-    # after it.
+    # Cut the history into segments at the moments at which dequeues found the queue empty. The call above chose these
+    # moments so that no element is certainly in the queue at any of them. So every element can either leave the queue
+    # before a cut, or enter the queue after that cut.
     gaps = sorted(set(empty_take_gaps.values()))
     segments: list[list[Element]] = [[] for _ in range(len(gaps) + 1)]
     for element in matching.elements:

@@ -473,9 +473,10 @@ def _start_closure(memory: SweepMemory, target: int) -> bool:
         if not done & bit:
             if not _enqueue_path(memory, state, done, hideable, 0, row, NO_MOVE):
                 return False
-            # There may be a second way to linearize the returning operation. Suppose that it is write(1), and that this
-            # order already includes a concurrent write(2). Then write(1) can go just before write(2), which leaves the
-            # current value unchanged. The mask `hideable` marks such writes. For them, record this second order too.
+            # The returning operation may also fit earlier in this partial linearization. Suppose that the operation is
+            # write(1), and that a concurrent write(2) is already linearized. Then write(1) can go just before write(2),
+            # which leaves the current value unchanged. The mask `hideable` marks the writes that can be inserted in
+            # this way. If `target` is one of them, also record the linearization with `target` inserted.
             if not hideable & bit:
                 continue
         if not _record_reached_configuration(memory, state, done | bit, hideable, bit, row, NO_MOVE):

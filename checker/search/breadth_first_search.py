@@ -409,8 +409,9 @@ class _Closure:
             # Skip an indeterminate operation that would not change the state. The exception is a write that can undo
             # another running write.
             #
-            # For example, a register holds 1, and an indeterminate write(1) looks useless. But then write(2) and cas(1,
-            # 3) both succeed, and a later read returns 3. The only valid order is write(2), write(1), cas(1, 3).
+            # For example, a register holds 1, so an indeterminate write(1) looks useless. But suppose that write(2) and
+            # cas(1, 3) overlap in time, and both succeed. After both have returned, a read returns 3. The only valid
+            # order is write(2), write(1), cas(1, 3), so write(1) is needed to undo write(2).
             hides_a_write = is_blind and bool(sweep.blind_bits & ~(done | hideable))
             if next_state == ILLEGAL or (next_state == state and not hides_a_write):
                 continue

@@ -138,8 +138,10 @@ def _find_stale_divergent_reads(
 ) -> list[_StaleListRead]:
     """Finds the stale reads of a list when the reads disagree on the order of the elements.
 
-    A stale read shows an earlier state of the list, so it must be a prefix of some other read. For example, [1] can be
-    an earlier state of [1, 2], but [2] cannot.
+    A read is stale if it lacks an element that was appended before the read began, and shows an earlier state of the
+    list. Appends only add to the end, so an earlier state is a prefix of a later state. A read therefore counts only if
+    its result is a prefix of a longer result. For example, if another read returned [1, 2], then [1] can be an earlier
+    state, but [2] cannot.
 
     This is slow, because each read must be compared with all appends.
     """
@@ -204,9 +206,11 @@ def _measure_staleness(read: _StaleListRead, appends: Sequence[_EffectiveAppend]
     missing = [append for append in appends if append.element not in present]
     certain_count = sum(1 for append in missing if append.end < op.invoked)
     possibly_missed = [append for append in missing if append.invoked < _return_position(op)]
-    # The upper bound on staleness uses the earliest time at which the read's result could have become outdated. For
-    # example, a read returned [1, 2] and missed 3. The list had to become [1, 2] first, and then 3 had to be appended.
-    # So take the later of two invocations: that of append(2) and that of append(3).
+    # Find the earliest time at which the read's result could have become outdated. The read is at most as stale as the
+    # time from then until its return, which gives the upper bound.
+    #
+    # For example, a read returned [1, 2] and missed 3. That result became outdated only once both 2 and 3 had been
+    # appended. So it cannot have been outdated until both append(2) and append(3) had been invoked.
     #
     # But ignore append(2) if it began after append(3) had already taken effect. Reading 2 without 3 then means that 3
     # was lost, not that the read was behind.

@@ -84,8 +84,9 @@ class EdgeList:
         """
         size = len(targets)
         index_of_target = {target: index for index, (target, _) in enumerate(targets)}
-        # Reserve a helper node for each prefix of `targets`. The node with the number `prefix + i` has paths to the
-        # first i targets, for i from 1 to `size`. So one edge to that node replaces i separate edges.
+        # Reserve `size` helper nodes, so that one edge can replace separate edges to the first i targets. The variable
+        # `prefix` is the base for their node numbers: node `prefix + i` has paths to all of `targets[:i]`, for i from 1
+        # to `size`.
         prefix = self.node_count - 1
         # Reserve a helper node for each suffix of `targets`. The node with the number `suffix + i` has paths to all of
         # `targets[i:]`, for i from 0 up. So a source reaches all targets with one edge to the node `suffix`.

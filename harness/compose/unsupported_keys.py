@@ -77,8 +77,9 @@ def find_unsupported_keys(document: Mapping[str, Any], project: Project) -> Unsu
 
 def _list_unapplied_keys(definition: Mapping[str, Any], service: Service) -> set[str]:
     keys = set(_find_missing_keys(definition, msgspec.to_builtins(service), ""))
-    # `_find_missing_keys` misses a few keys that Splitbrain ignores, such as `ports`. They are added to `keys` here, so
-    # that the user is told about them too.
+    # A few settings have no effect in a test, but the search above does not list them by name. For example, `ports`
+    # counts as supported because `Service` has a field for it. Add these settings by hand, so that the user is told
+    # that they have no effect.
     keys = {key for key in keys if not key.startswith("ports.")}
     if service.ports:
         keys.add("ports")

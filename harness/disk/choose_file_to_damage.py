@@ -34,9 +34,9 @@ SPARED_SUFFIXES = frozenset(
     {".cfg", ".cnf", ".conf", ".config", ".env", ".ini", ".properties", ".toml", ".yaml", ".yml"}
     | {".cookie", ".crt", ".pem", ".lock", ".pid", ".py", ".sh"}
 )
-# A store may mistake a flipped bit near the end of a file for an unfinished write, and drop the data without being at
-# fault. A flip is considered safe from this confusion if it is in the first half of a file with at least this much
-# data.
+# Even a correct store may mistake a flipped bit near the end of a file for an unfinished write, and drop the data. The
+# harness assumes that this cannot happen in the first half of a large file. A file counts as large if it holds at least
+# this many bytes of data.
 LARGE_FILE_BYTES = 4096
 MAX_PLACE_BEFORE_TAIL = 0.5
 BITS_PER_BYTE = 8

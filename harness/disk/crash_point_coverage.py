@@ -59,9 +59,9 @@ METHOD_COSTS = {
         "error in": (1, 1, 2, 2, 1, 0, 0),
     }.items()
 }
-# Lowers the priority of crashing a node at a routine system call while the node is doing something special. For
-# example, a node keeps syncing its log during a compaction. Crashes at log syncs are already tested during normal
-# operation, so the compaction's own calls should come first.
+# This penalty postpones crashes at system calls that another phase already tests. For example, a node keeps syncing its
+# log during a compaction. Crashes at log syncs are already tested during normal operation, so the compaction's own
+# calls should come first.
 INHERITED_POINT_COST = 2
 # Lowers the priority of crashing a node while it creates or removes a short-lived temporary file.
 SCRATCH_FILE_COST = 3
@@ -194,8 +194,8 @@ class PhaseRecord(msgspec.Struct):
     """Holds the crash statistics of all file system calls that nodes make in one phase, such as restarting."""
 
     attempt_count: int = msgspec.field(default=0, name="visits")
-    # `exploration_count` says how often the harness could watch a node for a long time, and so learn which system calls
-    # the node makes. It counts the attempts in which the crash came later than planned, or never.
+    # `exploration_count` counts the attempts in which the node crashed later than planned, or never. These attempts
+    # matter because the node ran for longer, so the harness could learn which system calls the node makes.
     exploration_count: int = msgspec.field(default=0, name="empty_visits")
     # `selection_counts` says how often each fault type has tried to crash a node in this phase, such as restarting. An
     # example is {"kill": 3, "power": 1}. Crashes at write(2) and similar calls are counted under "write", whatever

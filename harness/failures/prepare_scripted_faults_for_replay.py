@@ -94,8 +94,11 @@ def extra_run_time_for_slow_faults_ns(faults: Sequence[Fault]) -> int:
 def close_gaps_between_faults(faults: Sequence[Fault], max_gap_ns: int) -> list[Fault]:
     """Returns the faults, moved earlier so that less time passes between them.
 
-    Only the gaps before and after a multi-step fault, such as `crash`, are shortened, to at most `max_gap_ns`. All
-    faults must have fixed times, and be sorted by their start.
+    A gap is shortened, to at most `max_gap_ns`, only if it is directly before or after a scripted fault. A scripted
+    fault runs alone and performs a series of steps. For example, `crash` waits for a system call, crashes the node
+    there, and restarts the node.
+
+    All faults must have fixed times, and be sorted by their start.
     """
     moved_faults: list[Fault] = []
     shift_ns = 0

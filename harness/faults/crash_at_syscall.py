@@ -59,11 +59,12 @@ ANY_POINT_TIMEOUT_SECONDS = 1.0
 # waiting this long for the system call at which to crash the node.
 BACKGROUND_MAINTENANCE_SECONDS = 0.5
 
-# To tell when a restarted node has caught up, the harness polls the node's file system calls. A node that has caught up
-# only repeats earlier calls, such as log appends. So it counts as caught up once this many polls have shown repeated
-# calls and no new ones.
+# A restarted node that has caught up only repeats its earlier file system calls, such as log appends. To detect this,
+# the harness checks the node's calls at intervals, and counts the checks (polls) that find only repeated calls. A new
+# kind of call resets the count. This many polls indicate that the node has caught up.
 #
-# Counting the calls instead of the polls would not work, because a starting node also repeats calls, in quick bursts.
+# A poll counts once, however many calls it finds. Otherwise a node that is still starting could reach the count with
+# one quick burst of repeated calls.
 STEADY_STATE_POLL_COUNT = 15
 # A lagging node counts as caught up once it makes no new kinds of file system calls. But it also makes none while it
 # waits for the leader's snapshot. So the harness requires at least this long without a new kind of call.

@@ -134,8 +134,9 @@ class ClusterNode:
         # Each of these functions undoes damage to one of the node's files. They are called after the node has exited by
         # itself, because the damage may have caused the exit.
         self.file_repairs: list[Callable[[], object]] = []
-        # Before each start of the node, the adapter may write files for it. This list holds the (begin, end) of each
-        # such period, in nanoseconds since the epoch.
+        # The adapter may write files for the node before each start. This list records when each of those set-up steps
+        # began and ended, in nanoseconds since the epoch. `has_written_file` uses the times to tell the adapter's files
+        # from the node's files.
         self._preparation_periods_ns: list[tuple[int, int]] = []
         self._before_start = before_start
         self._faults_allowing_exit: set[str] = set()

@@ -106,9 +106,9 @@ def _list_fault_attempts(log: RunLog, culprit: Fault | None, *, is_checked: bool
                 # Otherwise, later runs would think that this fault type has had plenty of testing time, and would
                 # choose it less often.
                 duration_ns = 0
-            # Later runs use each fault's duration to share the testing time among the fault types. A fault that ends
-            # early still uses up its whole planned time, because the next fault does not start any sooner. So record at
-            # least the planned duration.
+            # Record at least the planned duration. Each group of fault types gets a share of the total testing time,
+            # and later runs prefer the group that has used the least of its share. A fault that ends early still uses
+            # up its whole planned time, because the next fault does not start any sooner.
             duration_ns = max(duration_ns, fault.until - fault.at)
         # A multi-step fault that was aborted did not reach the situation that it is meant to test. So it does not count
         # as tried.

@@ -1,1 +1,4 @@
-"""The shipped adapters for etcd, ZooKeeper, NATS and other stores."""
+"""The shipped adapters for etcd, ZooKeeper, NATS and other stores.
+
+To register a new adapter, add it to `SHIPPED_ADAPTERS` in `harness/adapters/catalog.py`.
+"""

@@ -91,9 +91,9 @@ async def deliver_stale_connection_after_failover(script: Script) -> None:
     follower, *other_followers = script.other_nodes(leader, *lagging_nodes)
     held_connection = script.hold_connection(leader, follower)
     await script.wait_for_updates()
-    # Isolate a minority, so that the leader cannot commit without `follower`. We have stalled one of the leader's
-    # connections to `follower`. So any further commit means that newer requests have overtaken the stalled ones on a
-    # second connection.
+    # Isolate the followers in `lagging_nodes`. The leader then needs every remaining node for a majority, so each new
+    # commit needs an acknowledgment from `follower`. The stalled connection to `follower` delivers nothing. So a new
+    # commit proves that newer requests have reached `follower` on a second connection, ahead of the stalled requests.
     lag = script.isolate(*lagging_nodes)
     await script.wait_for_updates(UPDATES_TO_EXPOSE_LOSS, timeout_seconds=1.5 * script.failover_seconds)
     script.pause(leader)

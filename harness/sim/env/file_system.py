@@ -297,9 +297,9 @@ class SimulatedFiles:
     def settled_size(self, path: str) -> int:
         """Returns the size that the file had before the last sync that made it grow.
 
-        Each sync of the write-ahead log adds one record, so there this is the offset of the last record. Faults flip
-        bits only before this offset, where a node must detect the damage. A damaged last record would look like a write
-        that a power cut has torn, which a node is allowed to discard.
+        For the write-ahead log, the result is the offset of the last record, because each sync adds one record. Faults
+        flip bits only before this offset, where a node must detect the damage. A damaged last record would look like a
+        write that a power cut has torn, which a node is allowed to discard.
         """
         return self._find_file(path).settled_size
 
