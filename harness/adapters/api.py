@@ -374,7 +374,7 @@ _thread_state = threading.local()
 _current_trace: ContextVar[_OperationTrace | None] = ContextVar("operation", default=None)
 
 
-def begin_operation(address: str = "") -> None:
+def reset_request_tracking(address: str = "") -> None:
     """Starts to record which address this thread's next operation contacts, and which HTTP responses it gets.
 
     If the operation will reuse an open connection, `address` is the HOST:PORT of that connection.
@@ -382,7 +382,7 @@ def begin_operation(address: str = "") -> None:
     _current_trace.set(_OperationTrace(address))
 
 
-def record_connect_event(event: str, arguments: tuple[Any, ...]) -> None:
+def record_socket_connect_address(event: str, arguments: tuple[Any, ...]) -> None:
     """Notes which address the current operation connects to, even if a third-party client library opens the socket.
 
     This function is installed as an audit hook, so Python calls it for every `socket.connect`.
@@ -410,7 +410,7 @@ def last_response_status() -> int:
     return trace.last_status if trace else 0
 
 
-def ignored_error_status() -> int:
+def get_http_error_ignored_by_adapter() -> int:
     """Returns the status of the last HTTP response if it was an error that the adapter ignored. Otherwise returns 0.
 
     An operation that ignored an error must not count as successful. The checker would otherwise blame the store,
@@ -422,7 +422,7 @@ def ignored_error_status() -> int:
     return 0
 
 
-def unchecked_error_status() -> int:
+def get_http_error_unread_by_adapter() -> int:
     """Returns the status of the last HTTP response if it is 300 or above and the adapter never looked at the status.
 
     Otherwise returns 0. An adapter that reads only the body may mistake an error response for a result.

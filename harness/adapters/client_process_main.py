@@ -34,7 +34,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.harness.adapters.adapter_call_thread_pool import CallThreads, PendingCall
-from splitbrain.harness.adapters.api import Node, Nodes, System, record_connect_event
+from splitbrain.harness.adapters.api import Node, Nodes, System, record_socket_connect_address
 from splitbrain.harness.adapters.client_threads import GRACE_SECONDS, ClientGroup, copy_node, enforce_deadlines
 from splitbrain.harness.adapters.custom_fault_api import CustomFaultRunner, is_custom_fault_method
 from splitbrain.harness.adapters.deprecated_api_aliases import get_member_by_any_alias
@@ -329,7 +329,7 @@ def _receive_control_messages(control: socket.socket, fds: list[int]) -> Iterato
 
 def main() -> int:
     """Serves until the harness closes the socket."""
-    sys.addaudithook(record_connect_event)
+    sys.addaudithook(record_socket_connect_address)
     faulthandler.enable()  # If a native library crashes, adapter.log then has the stacks of all threads.
     control = socket.socket(fileno=os.dup(0))
     output = FileIO(os.dup(1), "w")

@@ -32,12 +32,12 @@ from splitbrain.harness.adapters.api import (
     OutcomeUnknown,
     System,
     Unreachable,
-    begin_operation,
     contacted_addresses,
-    ignored_error_status,
+    get_http_error_ignored_by_adapter,
+    get_http_error_unread_by_adapter,
     last_contacted_address,
     last_response_status,
-    unchecked_error_status,
+    reset_request_tracking,
 )
 from splitbrain.harness.adapters.client_program.client_program_config import find_client_program
 from splitbrain.harness.adapters.client_program.session import ProgramFailedError, ProgramSession
@@ -477,7 +477,7 @@ class AdapterClient:
             redirect = _redirect_in_error(error) or _probe_standby(error, node)
             attempt = _refused_attempt(node_name, error, redirect, group.locate_failure(error, "connect"))
             return self._mark_programming_error(attempt, error, "connect"), redirect
-        begin_operation(self._connection_addresses.get(node_name, ""))
+        reset_request_tracking(self._connection_addresses.get(node_name, ""))
         try:
             result = group.await_result(_call_operation_method(group.system, request, connection), timeout_seconds)
         except Exception as error:  # noqa: BLE001 - Every exception of the adapter becomes a failed attempt.
@@ -492,7 +492,7 @@ class AdapterClient:
         """
         group = self._group
         watch_request = msgspec.convert(request.value, WatchRequest)
-        begin_operation()
+        reset_request_tracking()
         try:
             serving_node, result = group.watchers.poll(request.key, watch_request, node)
         except WatchContractError as error:
@@ -512,7 +512,7 @@ class AdapterClient:
     ) -> tuple[OperationAttempt, str | None]:
         """Tries an operation once, like `_make_attempt`, but through the adapter's external client program."""
         deadline = time.monotonic() + node.seconds
-        begin_operation()
+        reset_request_tracking()
         try:
             program.await_ready(node.client, deadline)
         except Exception as error:  # noqa: BLE001 - No request has been sent. The adapter's `arguments` may raise.
@@ -620,7 +620,7 @@ class AdapterClient:
         self._attempts.append(OperationAttempt(node_name, STATUS_OK, body={"value": unacknowledged}))
         try:
             result = self._group.await_result(acknowledge(), timeout_seconds)
-            is_confirmed = result is not False and not ignored_error_status()
+            is_confirmed = result is not False and not get_http_error_ignored_by_adapter()
         except Exception as error:  # noqa: BLE001 - After any error, the acknowledgement may or may not have arrived.
             is_confirmed = False
             if not isinstance(error, OutcomeUnknown):
@@ -640,7 +640,7 @@ class AdapterClient:
         connection = self._connections.get(node.name)
         if connection is None:
             group = self._group
-            begin_operation()
+            reset_request_tracking()
             connection = group.await_result(group.system.connect(node, group.nodes), node.seconds)
             self._connections[node.name] = connection
             self._connection_addresses[node.name] = last_contacted_address()
@@ -760,10 +760,10 @@ def _call_operation_method(system: System, request: OperationRequest, connection
 
 def _find_ignored_http_error(request: OperationRequest, result: Any) -> str | None:
     """Returns a message if the adapter has reported success although the store sent an HTTP error, or else None."""
-    if status := ignored_error_status():
+    if status := get_http_error_ignored_by_adapter():
         return f"did not look at an answer with status {status}"
     if result is None and (request.is_declared_read or _method_name(request) in OPERATIONS_WITH_RESULT):
-        status = unchecked_error_status()
+        status = get_http_error_unread_by_adapter()
         if status and status not in NOT_FOUND_STATUSES:
             return f"took an answer with status {status} for a value"
     return None

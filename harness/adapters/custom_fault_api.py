@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.harness.adapters.api import Node, NotDone, System, begin_operation
+from splitbrain.harness.adapters.api import Node, NotDone, System, reset_request_tracking
 
 MAX_EVIDENCE_LENGTH = 500
 
@@ -111,7 +111,7 @@ class CustomFaultRunner:
         # Track the fault's HTTP requests, so that `http_request` knows whether it has already sent one. If the very
         # first request cannot connect, the fault has changed nothing. `http_request` reports this by raising
         # `Unreachable`.
-        begin_operation()
+        reset_request_tracking()
         try:
             self._await_result(instance.do(node, nodes, Random(seed)), node.seconds)  # noqa: S311 - not for security
         except NotDone as error:

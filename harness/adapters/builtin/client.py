@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterator
 from dataclasses import replace
 
-from splitbrain.harness.adapters.api import Unreachable, begin_operation, http_request
+from splitbrain.harness.adapters.api import Unreachable, http_request, reset_request_tracking
 from splitbrain.harness.adapters.builtin.operation_http_requests import StoreSession, parse_response
 from splitbrain.harness.adapters.client_threads import AdapterClient, ClientGroup, describe_error
 from splitbrain.harness.cluster import OperationAttempt, OperationRequest
@@ -30,9 +30,9 @@ class StoreClient(AdapterClient):
         request = attempt.request
         headers = {"Idempotency-Key": request.key} if request.key else {}
         # This client must know for each request whether it was sent at all. `http_request` reports an unsent request by
-        # raising `Unreachable`, but only for the first request after `begin_operation`. So call that before every
-        # request.
-        begin_operation()
+        # raising `Unreachable`, but only for the first request after `reset_request_tracking`. So call that before
+        # every request.
+        reset_request_tracking()
         try:
             response = http_request(node, request.method, request.path, request.content, headers)
         except Unreachable as error:

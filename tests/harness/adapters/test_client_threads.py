@@ -26,7 +26,7 @@ from splitbrain.harness.adapters.api import (
     RolledBack,
     System,
     http_request,
-    record_connect_event,
+    record_socket_connect_address,
 )
 from splitbrain.harness.adapters.client_process_main import OperationDone
 from splitbrain.harness.adapters.client_threads import (
@@ -400,12 +400,12 @@ def test_the_serving_node_is_recorded_if_the_library_finds_it_by_itself(
         connected = False
 
         def connect(self, node: Node, nodes: Sequence[Node]) -> object:
-            record_connect_event("socket.connect", (None, (node.host, 26379)))
+            record_socket_connect_address("socket.connect", (None, (node.host, 26379)))
             return object()
 
         def read(self, client: object, key: str) -> None:
             if not self.connected:
-                record_connect_event("socket.connect", (None, ("10.0.0.2", 8000)))
+                record_socket_connect_address("socket.connect", (None, ("10.0.0.2", 8000)))
             self.connected = True
 
     completions = run_in_sequence(FindsPrimaryItself(), [make_request(1, "k", 20), make_request(2, "k", 20)])

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.adapters.api import Node, System, record_connect_event
+from splitbrain.harness.adapters.api import Node, System, record_socket_connect_address
 from splitbrain.harness.adapters.client_threads import AdapterClient, ClientGroup
 from splitbrain.harness.adapters.identify_responding_node import (
     RESPONDERS_FILE,
@@ -45,7 +45,7 @@ class Library(System):
 
     def connect(self, node: Node, nodes: Sequence[Node]) -> object:
         for address in self.addresses:
-            record_connect_event("socket.connect", (None, address))
+            record_socket_connect_address("socket.connect", (None, address))
         return self.connection
 
     def read(self, client: object, key: str) -> None:

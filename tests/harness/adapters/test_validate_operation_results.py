@@ -10,7 +10,13 @@ from typing import Any
 
 import pytest
 
-from splitbrain.harness.adapters.api import HttpResponse, Node, begin_operation, http_request, ignored_error_status
+from splitbrain.harness.adapters.api import (
+    HttpResponse,
+    Node,
+    get_http_error_ignored_by_adapter,
+    http_request,
+    reset_request_tracking,
+)
 from splitbrain.harness.adapters.validate_operation_results import find_result_error, normalize_result, normalize_value
 
 TRANSACTION = [["r", "t1", None], ["append", "t2", 6]]
@@ -110,17 +116,17 @@ def test_an_error_response_counts_as_ignored_until_the_adapter_reads_it(node: No
     def read_status(response: HttpResponse) -> int:
         return response.status
 
-    begin_operation()
-    assert ignored_error_status() == 0
+    reset_request_tracking()
+    assert get_http_error_ignored_by_adapter() == 0
     http_request(node, "GET", "/503")
-    assert ignored_error_status() == 503
+    assert get_http_error_ignored_by_adapter() == 503
     for read_part in (read_status, lambda response: response.json, lambda response: response.content):
-        begin_operation()
+        reset_request_tracking()
         read_part(http_request(node, "GET", "/503"))
-        assert ignored_error_status() == 0
+        assert get_http_error_ignored_by_adapter() == 0
     http_request(node, "GET", "/404")
     http_request(node, "GET", "/200")
-    assert ignored_error_status() == 0
+    assert get_http_error_ignored_by_adapter() == 0
 
 
 @pytest.mark.parametrize(
