@@ -156,6 +156,7 @@ class ChildProcessStarter:
         # With PR_SET_PDEATHSIG, a child is killed when its parent *thread* ends, even if the parent process lives on.
         # One long-lived thread starts all child processes, so that none of them is killed too early.
         self._spawn_thread = ThreadPoolExecutor(1, thread_name_prefix="starter")
+        self._children: list[subprocess.Popen[bytes]] = []
 
     def start(
         self,
@@ -169,7 +170,7 @@ class ChildProcessStarter:
         stdin, stdout, stderr = streams
 
         def spawn_child() -> subprocess.Popen[bytes]:
-            return subprocess.Popen(
+            child = subprocess.Popen(
                 [sys.executable, "-I", "-S", pdeathsig.__file__, str(os.getpid()), *command],
                 env=dict(environment),
                 stdin=stdin,
@@ -179,12 +180,15 @@ class ChildProcessStarter:
                 # In its own session the child does not receive Ctrl-C from the terminal. Only the harness handles that.
                 start_new_session=True,
             )
+            self._children.append(child)
+            return child
 
         return ChildProcess(self._spawn_thread.submit(spawn_child).result())
 
     def close(self) -> None:
-        """Kills all remaining child processes. It is safe to call this method twice.
-
-        The children use PR_SET_PDEATHSIG, so the kernel kills them when this method ends the thread that started them.
-        """
+        """Kills all remaining child processes, and waits for them so that no zombies remain. May be called twice."""
         self._spawn_thread.shutdown()
+        for child in self._children:
+            child.kill()
+        while self._children:
+            self._children.pop().wait()
