@@ -30,7 +30,7 @@ version of an adapter.
 --skip-adapter-check. `unclear` marks a result that a broken store could explain too. `run` then continues, and tests
 the store.
 
-Exit status: 0 the adapter may be right, 4 the adapter is wrong or the nodes did not start.
+Exit status: 0 the adapter may be right, 2 usage error, 4 the adapter is wrong or the nodes did not start.
 
 Examples:
   splitbrain try my_store.py
