@@ -27,13 +27,13 @@ from typing import Any
 import msgspec
 
 from splitbrain.checker import Budget, History, Model, Op, Verdict, check, make_model, rules
-from splitbrain.harness.adapters.api import CONSISTENCY_MODELS
+from splitbrain.harness.adapters.api import CONSISTENCY_MODELS, SESSIONS
 from splitbrain.harness.adapters.consistency_levels import (
     TOTALLY_AVAILABLE_PREFIX,
     TRANSACTION_MODELS,
     choose_consistency_model_to_check,
 )
-from splitbrain.harness.analysis.check_final_reads import LATE_UPDATE, check_final_state
+from splitbrain.harness.analysis.check_final_reads import LATE_UPDATE, check_final_state, find_incomplete_final_read
 from splitbrain.workloads.catalog import WORKLOADS
 from splitbrain.workloads.generator import is_read
 from splitbrain.workloads.invariant_check import check_invariants
@@ -84,7 +84,7 @@ def check_workload_history(workload: str, events: Events, store_consistency: str
     consistency = promised_consistency(workload, store_consistency)
     if consistency == WATCH_GUARANTEES:
         return _check_events(events, WORKLOADS[workload].judge(), check)
-    check_linearizability = partial(_check_linearizability, workload, check)
+    check_linearizability = partial(_check_linearizability, workload, consistency, check)
     if consistency == EVENTUAL:
         return check_final_state(events, check_linearizability)
     if consistency not in CONSISTENCY_MODELS:
@@ -108,8 +108,15 @@ def check_workload_history(workload: str, events: Events, store_consistency: str
     return _check_weaker_consistency(consistency, verdict, events, check_linearizability)
 
 
-def _check_linearizability(workload: str, check: HistoryChecker, events: Events) -> Verdict:
-    return _check_events(events, WORKLOADS[workload].judge(), check)
+def _check_linearizability(workload: str, consistency: str, check: HistoryChecker, events: Events) -> Verdict:
+    """Checks events against the workload's model. For set-full, this includes a check of each final read."""
+    model = WORKLOADS[workload].judge()
+    check_events = partial(_check_events, model=model, check=check)
+    verdict = check_events(events)
+    # Session guarantees alone do not require that all nodes ever get an element.
+    if verdict.verdict == "valid" and model.name == "set-full" and consistency != SESSIONS:
+        return find_incomplete_final_read(events, check_events) or verdict
+    return verdict
 
 
 def _check_events(events: Events, model: Model, check: HistoryChecker) -> Verdict:
@@ -162,6 +169,9 @@ def _check_isolation_level(level: str, model_name: str, events: Events, check: H
     durability = check_final_state(events, check_durability)
     if durability.way == LATE_UPDATE:
         return durability
+    if durability.verdict == "unknown" and verdict.verdict == "valid":
+        reason = f"{level} holds, but whether acknowledged updates are durable is undecided: {durability.reason}"
+        return msgspec.structs.replace(durability, reason=reason, operations=verdict.operations)
     if durability.verdict == "invalid":
         how = "at all nodes alike" if is_totally_available else "in the order of real time"
         explanation = f"{level} may hold, but acknowledged updates must be durable, {how}. {durability.explanation}"

@@ -27,25 +27,49 @@ class PendingFinalRead(NamedTuple):
     node: str
 
 
-def await_convergence(loop: LoopState) -> None:
-    """Gives the nodes of a store with weak consistency time to converge. The final reads show whether they did."""
+def await_convergence(loop: LoopState) -> set[str]:
+    """Gives the nodes of a store with weak consistency time to converge. The final reads show whether they did.
+
+    Returns the overdue nodes, which have not served reads although they had the whole recovery timeout to do so. The
+    result includes ANY_NODE if no node has served some key.
+    """
     reads = [op for op in loop.load.final_ops() if _may_return_stale_state(op, loop.plan.promises)]
     if not reads or loop.log.has_node_failure:
-        return
+        return set()
     loop.progress.print_message("the faults are over; waiting until all nodes return the same results")
     deadline_ns = loop.new_recovery_deadline()
     stable_since_ns = loop.cluster.now()
     previous_results: dict[ReadId, set[str]] = {}
+    overdue_nodes: set[str] = set()
     while loop.can_wait_until(min(deadline_ns, stable_since_ns + CONVERGED_AFTER_NS)):
         # The reads are repeated until their results stop changing. Only the values are compared, not the nodes that
         # returned them. Otherwise a change of leader would look like a change of the data.
+        is_first_round = loop.convergence_results is None
         results = loop.convergence_results = {}
         _send_to_every_node(loop, reads, deadline_ns)
+        if is_first_round:
+            overdue_nodes = _await_recovering_nodes(loop, reads, deadline_ns)
         if results != previous_results or any(len(values) > 1 for values in results.values()):
             stable_since_ns = loop.cluster.now()
         previous_results = results
         wait_before_retry(loop, deadline_ns)
     loop.convergence_results = None
+    return overdue_nodes
+
+
+def _await_recovering_nodes(loop: LoopState, reads: list[Op], deadline_ns: int) -> set[str]:
+    """Waits for the nodes that have not served reads yet, because they may need to catch up once they are back.
+
+    Returns the nodes that are still unavailable at the deadline.
+    """
+    if loop.introspection is not None:
+        return set()  # The harness can inspect the nodes' state, so `check_recovery` waits for them.
+    served = loop.served_convergence_reads
+    missing = _list_missing_reads(loop, reads, served)
+    missing = _read_until_served(loop, missing, reads, served, deadline_ns, overdue_nodes=set())
+    if loop.cluster.now() < deadline_ns:
+        return set()
+    return {read.node for read in missing}
 
 
 def _may_return_stale_state(op: Op, store_consistency: str) -> bool:
@@ -118,39 +142,57 @@ def _find_idle_worker_for_node(loop: LoopState, node: str) -> int | None:
     return candidates[0] if candidates else None
 
 
-def run_final_reads(loop: LoopState) -> None:
-    """Reads every key from every node at the end of the run. Retries failed reads until the recovery timeout."""
+def run_final_reads(loop: LoopState, overdue_nodes: set[str]) -> None:
+    """Reads every key from every node at the end of the run. Retries failed reads until the recovery timeout.
+
+    `overdue_nodes` have used up their recovery timeout in `await_convergence`, so they do not get a second one.
+    """
     reads = loop.load.final_ops()
     pending = [PendingFinalRead(op, node) for node in loop.nodes_expected_to_serve() for op in reads]
     loop.log.final_read_count = len(reads)
     loop.progress.print_message(f"the faults are over; reading {format_count(len(reads), 'key')} from every node")
-    started_at_ns = loop.elapsed_ns()
     deadline_ns = loop.new_recovery_deadline()
+    missing = _read_until_served(loop, pending, reads, loop.served_final_reads, deadline_ns, overdue_nodes)
+    _record_missing_reads(loop, missing)
+
+
+def _read_until_served(
+    loop: LoopState,
+    pending: list[PendingFinalRead],
+    reads: list[Op],
+    served: set[tuple[ReadId, str]],
+    deadline_ns: int,
+    overdue_nodes: set[str],
+) -> list[PendingFinalRead]:
+    """Sends the `pending` reads, and then retries the missing ones until the deadline. Returns those still missing.
+
+    `served` is the set in which the loop records the successful reads of the current phase.
+    """
+    started_at_ns = loop.elapsed_ns()
     while loop.can_wait_until(deadline_ns):
         while _invoke_next_read(loop, pending, FINAL_TIMEOUT_FACTOR):
             pass
         if pending or loop.has_operations_in_flight():
             poll_cluster(loop, deadline_ns)
             continue
-        pending = _list_missing_reads(loop, reads)
-        # Stop if no read is missing. Also stop if every missing read needs a node that keeps crashing, because retrying
-        # those reads is pointless.
-        if {read.node for read in pending} <= loop.log.crash_looping_nodes(started_at_ns):
+        pending = _list_missing_reads(loop, reads, served)
+        # Stop if no read is missing. Also stop if every missing read needs a node that is overdue or keeps crashing.
+        if {read.node for read in pending} <= overdue_nodes | loop.log.crash_looping_nodes(started_at_ns):
             break
         # Pause before retrying the reads that failed. `poll_cluster` is no use as a pause, because it returns as soon
         # as any node reports an event.
         wait_before_retry(loop, deadline_ns)
-    _record_missing_reads(loop, _list_missing_reads(loop, reads))
+    return _list_missing_reads(loop, reads, served)
 
 
-def _list_missing_reads(loop: LoopState, reads: list[Op]) -> list[PendingFinalRead]:
+def _list_missing_reads(loop: LoopState, reads: list[Op], served: set[tuple[ReadId, str]]) -> list[PendingFinalRead]:
     """Returns the reads that must still succeed, now that all faults have ended, before the run can pass.
 
     Two things are required. Every key must be read from at least one node. And every node must serve at least one read
     of each workload, to show that the node works again.
     """
-    served_ids = {read_id for read_id, _ in loop.served_final_reads}
-    served_workloads = {(read_id.workload, node) for read_id, node in loop.served_final_reads}
+    served_ids = {read_id for read_id, _ in served}
+    served_workloads = {(read_id.workload, node) for read_id, node in served}
     missing = [PendingFinalRead(op, ANY_NODE) for op in reads if ReadId.from_op(op) not in served_ids]
     one_read_per_workload = {op.workload: op for op in reads}
     for workload, op in one_read_per_workload.items():

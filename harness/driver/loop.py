@@ -144,12 +144,12 @@ def run_loop(loop: LoopState) -> None:
         heal_all_faults(loop)
         if loop.log.stopped_at_violation:
             return
-        await_convergence(loop)
+        overdue_nodes = await_convergence(loop)
         drain_queues(loop)
         loop.is_final_phase = True
         loop.unhealed_nodes = find_nodes_with_unhealed_faults(loop.log, loop.unrecovered_faults)
         if check_recovery(loop):
-            run_final_reads(loop)
+            run_final_reads(loop, overdue_nodes)
             await_watchers(loop)
             compare_replicas(loop)
         loop.log.completed = True

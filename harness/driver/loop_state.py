@@ -90,6 +90,8 @@ class LoopState:
     # After the faults, an eventually consistent store is read repeatedly until all nodes agree. During that time, this
     # maps each read to the set of values that the nodes have returned for it. At other times it is None.
     convergence_results: dict[ReadId, set[str]] | None = None
+    # These (read, node) pairs have succeeded while the loop waited for the nodes to agree.
+    served_convergence_reads: set[tuple[ReadId, str]] = field(default_factory=set)
 
     # This is True in the last part of the run, when all faults have ended and the loop tests whether the store
     # recovers.

@@ -102,6 +102,9 @@ def handle_completion(loop: LoopState, completion: Completion) -> None:
         _track_successful_operation(loop, invoked, completed, details["node"], at_ns)
     if loop.is_final_phase:
         _track_final_operation(loop, invoked, completed, completion)
+    elif loop.convergence_results is not None and _was_served(completed, completion):
+        read_id = ReadId.from_op(invoked)
+        loop.served_convergence_reads.update((read_id, node) for node in _nodes_that_served_read(loop, completion))
     worker.end_operation(completed, session_lost=session_lost)
     loop.idle_workers.append(worker.number)
     loop.error_tracker.record_completion(invoked, completion, at_ns)
@@ -154,15 +157,21 @@ def _track_final_operation(loop: LoopState, invoked: Op, completed: Op, completi
     workload = WORKLOADS[completed.workload]
     if completed.f == workload.final:
         loop.error_tracker.record_final_read(ReadId.from_op(invoked), completion)
-    # In some workloads a rejection, such as "the lock is taken", is a normal response and shows that the store works.
-    is_regular_rejection = workload.refuses and completion.attempts and completion.attempts[-1].was_rejected
-    if completed.type != "ok" and not is_regular_rejection:
+    if not _was_served(completed, completion):
         return
     if (completed.f, completed.key) == (workload.update, workload.key or RECOVERY_PROBE_KEY):
         loop.has_committed_probe = True
     elif completed.f == workload.final:
         read_id = ReadId.from_op(invoked)
         loop.served_final_reads.update((read_id, node) for node in _nodes_that_served_read(loop, completion))
+
+
+def _was_served(completed: Op, completion: Completion) -> bool:
+    """Returns whether an operation's result shows that the store works."""
+    if completed.type == "ok":
+        return True
+    # In some workloads a rejection, such as "the lock is taken", is a normal response.
+    return WORKLOADS[completed.workload].refuses and bool(completion.attempts) and completion.attempts[-1].was_rejected
 
 
 def _nodes_that_served_read(loop: LoopState, completion: Completion) -> list[str]:

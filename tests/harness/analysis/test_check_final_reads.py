@@ -1,4 +1,4 @@
-"""Tests the verdict when an update that timed out takes effect during the final reads of a store with stale reads."""
+"""Tests the verdict when the final reads differ between nodes, because of a lost update or a late one."""
 
 from __future__ import annotations
 
@@ -132,6 +132,46 @@ def test_node_that_lacks_an_acknowledged_element_is_not_merely_lagging() -> None
     assert (
         check_workload_history("set", make_history([*adds, *reads], "set"), "stale reads", check).verdict == "invalid"
     )
+
+
+@pytest.mark.parametrize("consistency", ["linearizable", "sequential", "stale reads"])
+@pytest.mark.parametrize("add_outcome, expected", [("ok", "invalid"), ("info", "valid")])
+def test_node_that_is_read_first_must_have_all_acknowledged_elements(add_outcome, expected, consistency) -> None:
+    adds = [{**update(element, outcome), "f": "add"} for element, outcome in ((1, "ok"), (2, add_outcome))]
+    history = make_history([*adds, final_read("n2", [1]), final_read("n1", [1, 2])], "set")
+    verdict = check_workload_history("set", history, consistency, check)
+    assert (verdict.verdict, verdict.operations) == (expected, 4)
+    if expected == "invalid":
+        assert verdict.first_impossible["process"] == 2
+        assert "from n2 lacks 1 acknowledged element, such as 2," in verdict.explanation
+
+
+@pytest.mark.parametrize("consistency, expected", [("stale reads", "invalid"), ("sessions", "valid")])
+def test_incomplete_final_read_of_a_set_from_an_unknown_node(consistency, expected) -> None:
+    adds = [{**update(element), "f": "add"} for element in (1, 2)]
+    events = make_history([*adds, final_read("n2", [1]), final_read("n1", [1, 2])], "set")
+    history = [{**event, "node": ""} for event in events]
+    assert check_workload_history("set", history, consistency, check).verdict == expected
+
+
+@pytest.mark.parametrize("workload", ["set", "g-set"])
+def test_lagging_node_may_return_its_set_in_another_order(workload) -> None:
+    adds = [{**update(element, outcome), "f": "add"} for element, outcome in ((1, "ok"), (2, "ok"), (3, "info"))]
+    reads = [read("n1", [1, 2]), read("n2", [1, 2]), final_read("n1", [1, 2, 3]), final_read("n2", [2, 1])]
+    history = make_history([*adds, *reads], workload)
+    assert check_workload_history(workload, history, "stale reads", check).verdict == "unknown"
+
+
+def test_late_first_element_of_a_set_is_no_violation() -> None:
+    reads = [read("n1", []), read("n2", []), final_read("n1", [1]), final_read("n2", [])]
+    history = make_history([{**update(1, "info"), "f": "add"}, *reads], "set")
+    assert check_workload_history("set", history, "stale reads", check).verdict == "unknown"
+
+
+def test_late_update_may_bring_back_a_value_that_was_read_before_it() -> None:
+    updates = [update(1), read("n1", 1), update(2), update(1, "info")]
+    history = make_history([*updates, read("n1", 2), read("n2", 2), final_read("n1", 1), final_read("n2", 2)])
+    assert check_workload_history("register", history, "stale reads", check).verdict == "unknown"
 
 
 def test_read_that_overlaps_an_acknowledged_update_shows_no_agreement() -> None:

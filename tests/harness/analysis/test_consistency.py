@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from splitbrain.checker import check
+from splitbrain.checker import Verdict, check
 from splitbrain.harness.adapters.consistency_levels import parse_consistency_model
 from splitbrain.harness.analysis.consistency import check_workload_history
 
@@ -153,6 +153,18 @@ def test_transactions_are_checked_at_the_promised_isolation_level(
 def test_no_isolation_level_allows_losing_an_acknowledged_transaction() -> None:
     for level in LEVELS:
         assert check_workload_history("txn-list-append", make_transactions(LOST), level, check).verdict == "invalid"
+
+
+def test_undecided_durability_is_no_pass() -> None:
+    def check_only_the_isolation_level(history, model):
+        if model.consistency == "serializable":
+            return check(history, model)
+        return Verdict(verdict="unknown", reason="the budget ran out", model=model.name)
+
+    history = make_transactions(LOST)
+    verdict = check_workload_history("txn-list-append", history, "serializable", check_only_the_isolation_level)
+    assert verdict.verdict == "unknown"
+    assert "the budget ran out" in verdict.reason
 
 
 def test_totally_available_store_may_keep_either_write_but_must_converge() -> None:

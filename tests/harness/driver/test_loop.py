@@ -239,6 +239,52 @@ def test_lagging_nodes_get_the_recovery_timeout_to_converge(seconds: float, verd
     assert cluster.now() < (plan.seconds + plan.recovery_seconds + 3) * SECOND
 
 
+def make_nodes_come_up_late(cluster: FakeCluster, nodes: set[str], seconds: float) -> None:
+    """Makes `nodes` refuse connections for `seconds` after the load. n2 lacks an element until one second later."""
+    added: list[int] = []
+
+    def respond(request: OperationRequest, _state: dict[str, Any]) -> OperationAttempt:
+        node, seconds_after_load = request.preferred_node or "n1", cluster.now() / SECOND - PLAN.seconds
+        if node in nodes and 0 <= seconds_after_load < seconds:
+            return OperationAttempt(node, error="connect-failed", sent=False)
+        if request.f == "add":
+            added.append(request.value)
+            return OperationAttempt(node, 200, body={"value": None})
+        is_lagging = node == "n2" and seconds_after_load < seconds + 1
+        return OperationAttempt(node, 200, body={"value": added[:-1] if is_lagging else list(added)})
+
+    cluster.respond = respond
+
+
+@pytest.mark.parametrize("late_nodes", [{"n2"}, set(PLAN.node_ids)])
+def test_nodes_that_come_up_late_still_get_time_to_converge(late_nodes: set[str]) -> None:
+    plan, cluster, memory = msgspec.structs.replace(PLAN, workloads=("g-set",)), FakeCluster(), MemoryRecording()
+    make_nodes_come_up_late(cluster, late_nodes, seconds=3)
+    log = run_loop_on(plan, cluster, memory)
+    assert log.unresponsive_nodes == []
+    assert check_workload_history("g-set", memory.events, LINEARIZABLE, check).verdict == "valid"
+
+
+def test_stall_of_the_harness_does_not_cut_short_the_wait_for_a_late_node() -> None:
+    class StallingCluster(FakeCluster):
+        def poll(self, until: int) -> list[ClusterReport]:
+            if (PLAN.seconds + 0.3) * SECOND < self.now() < (PLAN.seconds + 1) * SECOND:
+                self._clock += round(1.2 * SECOND)
+            return super().poll(max(until, self.now()))
+
+    plan, cluster = msgspec.structs.replace(PLAN, workloads=("g-set",)), StallingCluster()
+    make_nodes_come_up_late(cluster, {"n2"}, seconds=4)
+    assert run_loop_on(plan, cluster, MemoryRecording()).unresponsive_nodes == []
+
+
+@pytest.mark.parametrize("late_nodes", [{"n2"}, set(PLAN.node_ids)])
+def test_waiting_for_convergence_does_not_double_the_recovery_timeout(late_nodes: set[str]) -> None:
+    plan, cluster = msgspec.structs.replace(PLAN, workloads=("g-set",)), FakeCluster()
+    make_nodes_come_up_late(cluster, late_nodes, seconds=1.5 * plan.recovery_seconds)
+    log = run_loop_on(plan, cluster, MemoryRecording())
+    assert {node for _, node in log.unresponsive_nodes} == late_nodes
+
+
 @pytest.mark.parametrize("seconds, verdict", [(4.0, "valid"), (60.0, "invalid")])
 def test_queue_gets_the_recovery_timeout_to_redeliver_elements(seconds: float, verdict: str) -> None:
     """Every tenth element is first delivered to a client that never receives the response."""
