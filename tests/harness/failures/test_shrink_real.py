@@ -375,6 +375,8 @@ def test_failed_run_of_the_example_store_shrinks_to_a_small_scenario(
     """The shrinker rightly keeps a fault if the failure is rare without it, or if the budget ends first.
 
     So the followers lag enough for stale reads in every short run, and the budget suffices even on a slow machine.
+    The first run stops at its first stale read. Otherwise a lagging final read could make the failure a lost update,
+    which recurs only if the timing at the end of a run is right.
     """
     monkeypatch.chdir(tmp_path)
     make_example_store_scenario(tmp_path)
@@ -382,7 +384,8 @@ def test_failed_run_of_the_example_store_shrinks_to_a_small_scenario(
     assert "time.sleep(0.02)" in store.read_text()
     store.write_text(store.read_text().replace("time.sleep(0.02)", "time.sleep(0.3)"))
     arguments = ["--system", "my_store.py", "--nodes", "3", "--faults", "partition", "--time", "12", "--rate", "100"]
-    assert run_command_line(["run", *arguments]) == 1
+    assert run_command_line(["run", *arguments, "--stop-at-violation"]) == 1
+    assert load_replay_source(tmp_path, "latest-violation").scenario.faults
     assert run_command_line(["shrink", "latest-violation", "--out", "small", "--budget", "3000"]) == 0
     shrunk_scenario = load_replay_source(tmp_path, "small/scenario.json").scenario
     assert not shrunk_scenario.faults
