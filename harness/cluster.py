@@ -320,6 +320,9 @@ class ClusterCapabilities(msgspec.Struct, frozen=True):
     measures_resources: bool = True
     # The nodes' data directories are in the run's folder, where they can be read after the run.
     keeps_node_data: bool = False
+    # If set, the nodes are objects in the harness's own process. They restart at once, and they can run only the
+    # revision of the store's code that this process has imported.
+    runs_nodes_in_process: bool = False
 
 
 CAPABILITIES_BY_CLUSTER = {
@@ -334,6 +337,7 @@ CAPABILITIES_BY_CLUSTER = {
         has_crash_points=False,
         installs_faults_instantly=True,
         measures_resources=False,
+        runs_nodes_in_process=True,
     ),
 }
 EXTERNAL_CLUSTER_CAPABILITIES = ClusterCapabilities()

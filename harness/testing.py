@@ -37,7 +37,7 @@ from splitbrain.harness.faults.compound.catalog import COMPOUND, COMPOUND_FAULTS
 from splitbrain.harness.faults.compound.run_on_real_nodes import DISK_FAULT_TYPES
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.nodes.extract_node_errors import summarize_node_output
-from splitbrain.harness.runner.cluster_lifecycle import CLUSTER_OPENERS, choose_cluster_start_function
+from splitbrain.harness.runner.real_cluster_session import CLUSTER_OPENERS, choose_cluster_start_function
 from splitbrain.harness.topology import generate_node_names
 from splitbrain.harness.util.errors import UsageError, require_known_name
 from splitbrain.harness.util.text import escape_for_terminal, join_with_and

@@ -153,6 +153,17 @@ def test_generic_harness_imports_no_particular_store() -> None:
     assert problems == []
 
 
+def test_loop_run_and_analysis_do_not_branch_on_the_simulator_or_the_built_in_store() -> None:
+    branch = re.compile(r'[=!]= (?:"sim"|"splitbrain"|BUILTIN\w*)|isinstance\(\w+, (?:Simulated|Real)Cluster\)')
+    problems = [
+        f"{path.relative_to(ROOT)}: {match.group()}"
+        for folder in ("driver", "runner", "analysis")
+        for path in sorted((ROOT / "harness" / folder).rglob("*.py"))
+        for match in branch.finditer(path.read_text())
+    ]
+    assert problems == []
+
+
 def test_there_are_no_import_cycles() -> None:
     """Imports inside functions count too."""
     dependencies = {

@@ -15,7 +15,7 @@ from splitbrain.harness.commands.run_options import NodesOption, SetOption, list
 from splitbrain.harness.commands.terminal_output import JsonOption, make_stdout_console, print_json, print_plain
 from splitbrain.harness.config.node_counts import map_roles_to_counts, parse_node_counts, require_counts_fit_roles
 from splitbrain.harness.config.plan_validation import validate_node_count
-from splitbrain.harness.runner.cluster_lifecycle import CLUSTER_OPENERS, choose_cluster_start_function
+from splitbrain.harness.runner.real_cluster_session import CLUSTER_OPENERS, choose_cluster_start_function
 from splitbrain.harness.util.errors import require_known_name
 from splitbrain.harness.util.progress import make_progress_reporter
 from splitbrain.harness.util.text import format_count

@@ -67,6 +67,7 @@ def generate_scenario(plan: Plan, search_history: SearchHistory | None = None) -
     `search_history` lists the faults that earlier runs have tried. With `--faults chaos` on real nodes, the
     faults that were tried least are preferred.
     """
+    capabilities = cluster_capabilities(plan.cluster)
     if CHAOS not in plan.faults:
         faults = plan.scheduled_faults or generate_schedule(
             plan.seed,
@@ -75,10 +76,10 @@ def generate_scenario(plan: Plan, search_history: SearchHistory | None = None) -
             plan.baseline_ns,
             plan.faults_end_ns,
             plan.time_scale,
-            on_real_nodes=plan.cluster != "sim",
+            on_real_nodes=not capabilities.runs_nodes_in_process,
         )
         return Scenario(plan, default_simulator_parameters(plan), faults)
-    if cluster_capabilities(plan.cluster).controls_environment:
+    if capabilities.controls_environment:
         return _generate_chaos_with_environment(plan)
     return Scenario(
         plan, default_simulator_parameters(plan), plan_chaos_schedule(plan, search_history or SearchHistory())

@@ -53,7 +53,7 @@ from splitbrain.harness.faults.catalog import describe_fault
 from splitbrain.harness.faults.schedule import postpone_faults
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.reports.run_loader import read_run
-from splitbrain.harness.runner.cluster_lifecycle import CLUSTER_OPENERS
+from splitbrain.harness.runner.real_cluster_session import CLUSTER_OPENERS
 from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.errors import UsageError

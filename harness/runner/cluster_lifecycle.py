@@ -13,54 +13,48 @@ from functools import partial
 from typing import Any
 
 from splitbrain.harness.adapter_check.result_cache import check_adapter_unless_cached
-from splitbrain.harness.adapter_check.run_conformance_checks import ClusterOpener
-from splitbrain.harness.adapters.builtin.log_dump import write_log_dump
 from splitbrain.harness.adapters.catalog import PreparedAdapter
 from splitbrain.harness.analysis.consistency import LINEARIZABLE, promised_consistency
 from splitbrain.harness.analysis.run_log import RunLog
-from splitbrain.harness.analysis.scan_node_logs import record_node_log_positions
 from splitbrain.harness.cluster import Cluster, ClusterError, UnsupportedFault
-from splitbrain.harness.clusters.compose_cluster import open_compose_cluster
 from splitbrain.harness.clusters.crash_during_first_boot import FirstStart, plan_crash_during_first_boot
-from splitbrain.harness.clusters.detect_vm_shared_folders import format_shared_folder_warning
-from splitbrain.harness.clusters.docker_cluster import open_docker_cluster
-from splitbrain.harness.clusters.external_cluster import open_external_cluster
-from splitbrain.harness.clusters.local_cluster import open_local_cluster
-from splitbrain.harness.clusters.real_cluster import RealCluster
 from splitbrain.harness.config.check_open_file_limit import require_file_descriptors
 from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING, CHAOS, COMPARISON_SIDES, Plan
 from splitbrain.harness.config.user_workloads import locate_error_in_files
 from splitbrain.harness.disk.crash_point_coverage import CoverageRecord
-from splitbrain.harness.driver.loop import create_run_loop_state, run_loop
-from splitbrain.harness.driver.loop_state import LoopState
+from splitbrain.harness.driver.loop import create_run_loop_state
 from splitbrain.harness.driver.recorder import FolderRecording
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.driver.streaming_check import StreamingChecks
 from splitbrain.harness.run_dir import RunFolder
+from splitbrain.harness.runner.cluster_session import ClusterSession, SessionInputs
+from splitbrain.harness.runner.real_cluster_session import (
+    CLUSTER_OPENERS,
+    choose_cluster_start_function,
+    connect_to_external_cluster,
+    start_managed_cluster,
+)
+from splitbrain.harness.runner.simulated_cluster_session import SimulatedClusterSession
 from splitbrain.harness.search.allowed_faults import allowed_fault_kinds
 from splitbrain.harness.search.chaos_planner import plan_chaos_schedule
 from splitbrain.harness.search.tried_fault_counts import SearchHistory
-from splitbrain.harness.sim.cluster import SimulatedCluster
-from splitbrain.harness.sim.cluster_factory import collect_raft_logs, open_simulated_cluster
-from splitbrain.harness.sim.run import drive_simulated_run
 from splitbrain.harness.util.progress import ProgressReporter
 from splitbrain.harness.util.signals import defer_interrupts
 from splitbrain.harness.util.threads import wait_at_file_barrier
 from splitbrain.workloads.invariant_check import INVARIANTS_HOLD
 from splitbrain.workloads.watch import WATCH_GUARANTEES
 
-CLUSTER_OPENERS: dict[str, ClusterOpener] = {"local": open_local_cluster, "docker": open_docker_cluster}
-"""These kinds of clusters start real nodes themselves, unlike an external cluster and the simulator."""
+SESSION_OPENERS: dict[str, Callable[[SessionInputs], ClusterSession]] = {
+    "local": start_managed_cluster,
+    "docker": start_managed_cluster,
+    "sim": SimulatedClusterSession,
+}
+"""Maps each kind of cluster that Splitbrain starts itself to the function that starts it. Any other is external."""
 
 # When two builds are compared side by side, each run waits this long for the other run's cluster to start.
 OTHER_BUILD_STARTUP_TIMEOUT_SECONDS = 30.0
 
 logger = logging.getLogger("splitbrain")
-
-
-def choose_cluster_start_function(cluster: str, adapter: PreparedAdapter) -> ClusterOpener:
-    """Returns the function that starts a cluster of real nodes. A Compose project always runs in Docker."""
-    return open_compose_cluster if adapter.deployment else CLUSTER_OPENERS[cluster]
 
 
 def check_adapter(adapter: PreparedAdapter, log: RunLog, progress: ProgressReporter) -> dict[str, Any] | None:
@@ -109,24 +103,26 @@ def run_scenario_on_cluster(
     Returns a record of the store's file system calls, from which later runs choose where to crash a node.
     """
     plan = scenario.plan
-    cluster: Cluster | None = None
+    session: ClusterSession | None = None
     streaming_checks: StreamingChecks | None = None
     first_start = FirstStart()
     crash_points = CoverageRecord() if search_history is None else copy.deepcopy(search_history.crash_points)
     try:
         first_start = _plan_first_start_crash(adapter, log, search_history)
         first_start.crash_coverage.resume_from(crash_points)
-        cluster = _open_cluster(scenario, adapter, folder, log, progress, first_start)
+        open_session = SESSION_OPENERS.get(plan.cluster, connect_to_external_cluster)
+        session = open_session(SessionInputs(scenario, adapter, folder.path, log, progress, first_start))
+        cluster = session.cluster
         if CHAOS in plan.faults:
             _drop_unsupported_chaos_faults(cluster, log, progress, search_history)
         first_start.add_to_schedule(log)
         if CHAOS in plan.faults or _check_requested_faults_are_supported(cluster, log):
             loop = create_run_loop_state(plan, cluster, FolderRecording(folder), log, progress, scenario.operations)
-            loop.before_load = partial(_prepare_for_load, scenario, cluster, folder, log)
+            loop.before_load = partial(_prepare_for_load, scenario, session, folder)
             if plan.stop_at_violation:
                 streaming_checks = _start_streaming_checks(plan, folder)
                 loop.has_found_violation = streaming_checks.has_found_violation
-            _run_loop_on_cluster(loop, cluster, scenario)
+            session.run_test(loop)
     except KeyboardInterrupt:
         log.interrupted = True
         progress.print_message("interrupted: ending the faults, stopping the cluster, and checking the history so far")
@@ -136,11 +132,12 @@ def run_scenario_on_cluster(
         if streaming_checks is not None:
             for workload in streaming_checks.close():
                 progress.print_message(f"{workload} was not checked during the run, since the live check ended early")
-        if cluster is not None:
-            _close_cluster(cluster, log)
+        if session is not None:
+            _close_cluster(session, log)
         log.crash_visits = first_start.crash_coverage.attempts
         first_start.record_failed_opening(log)
-        _record_final_node_state(cluster, folder, log)
+        if session is not None:
+            session.record_state_after_shutdown()
     return crash_points
 
 
@@ -169,33 +166,6 @@ def _plan_first_start_crash(adapter: PreparedAdapter, log: RunLog, search_histor
         return plan_crash_during_first_boot(log, None)
     may_crash_nodes = "crash:kill" in allowed_fault_kinds(log.plan).get("crash", ())
     return plan_crash_during_first_boot(log, search_history.crash_points if may_crash_nodes else None)
-
-
-def _open_cluster(
-    scenario: Scenario,
-    adapter: PreparedAdapter,
-    folder: RunFolder,
-    log: RunLog,
-    progress: ProgressReporter,
-    first_start: FirstStart,
-) -> Cluster:
-    plan = scenario.plan
-    if plan.cluster == "sim":
-        return open_simulated_cluster(scenario, folder.path, progress.print_message)
-    if plan.cluster in CLUSTER_OPENERS and (warning := format_shared_folder_warning(folder.path)):
-        progress.print_message(warning)
-    opener: Callable[..., Cluster] = partial(open_external_cluster, plan.at)
-    if plan.cluster in CLUSTER_OPENERS:
-        opener = choose_cluster_start_function(plan.cluster, adapter)
-    return opener(
-        node_ids=plan.node_ids,
-        adapter=adapter,
-        folder=folder.path,
-        workers=plan.concurrency,
-        say=progress.print_message,
-        families=log.fault_types,
-        first_start=first_start,
-    )
 
 
 def _find_unsupported_faults(cluster: Cluster, fault_types: Iterable[str]) -> list[UnsupportedFault]:
@@ -248,56 +218,26 @@ def _start_streaming_checks(plan: Plan, folder: RunFolder) -> StreamingChecks:
     return StreamingChecks(folder.path / "history.jsonl", workloads)
 
 
-def _prepare_for_load(scenario: Scenario, cluster: Cluster, folder: RunFolder, log: RunLog) -> None:
+def _prepare_for_load(scenario: Scenario, session: ClusterSession, folder: RunFolder) -> None:
     """Sets up whatever the run's faults need, just before the clients start.
 
     When two builds of a store are compared in simultaneous runs, this also waits until the other run is ready.
     """
     plan = scenario.plan
-    if isinstance(cluster, RealCluster):
-        cluster.prepare_faults({*log.fault_types, *(fault.family for fault in log.schedule)})
+    session.prepare_faults()
     if plan.side and scenario.operations is None:
         (other_side,) = (side for side in COMPARISON_SIDES if side != plan.side)
         own_file, other_file = (folder.path.parent / f".{side}-{plan.seed}" for side in (plan.side, other_side))
         wait_at_file_barrier(own_file, other_file, OTHER_BUILD_STARTUP_TIMEOUT_SECONDS * plan.time_scale)
 
 
-def _run_loop_on_cluster(loop: LoopState, cluster: Cluster, scenario: Scenario) -> None:
-    """Runs the main loop of a test on a simulated or a real cluster.
-
-    On a real cluster, this first turns on the automatic restart of nodes that exit. It also enables the comparison of
-    replicas, if the adapter can read each node's local data.
-    """
-    if isinstance(cluster, SimulatedCluster):
-        drive_simulated_run(loop, cluster, scenario)
-        return
-    if isinstance(cluster, RealCluster):
-        cluster.enable_automatic_restarts()
-        if cluster.context.admin.has_local_state:
-            loop.read_replica = cluster.context.admin.fetch_local_state
-    run_loop(loop)
-
-
-def _close_cluster(cluster: Cluster, log: RunLog) -> None:
+def _close_cluster(session: ClusterSession, log: RunLog) -> None:
     """Shuts the cluster down. Ctrl-C is deferred until that is done, so that no process or container is left behind."""
     try:
         with defer_interrupts():
-            if isinstance(cluster, RealCluster):
-                outputs = {name: node.output for name, node in cluster.nodes.items()}
-                record_node_log_positions(log, outputs, cluster.adapter.capabilities, cluster.now())
-            cluster.close()
+            session.record_state_before_shutdown()
+            session.cluster.close()
     except ClusterError as error:
         log.add_infrastructure_error(str(error))
     except KeyboardInterrupt:
         log.interrupted = True
-
-
-def _record_final_node_state(cluster: Cluster | None, folder: RunFolder, log: RunLog) -> None:
-    """Saves what the analysis needs from the nodes: how often real nodes restarted, or simulated nodes' Raft logs."""
-    if isinstance(cluster, RealCluster):
-        log.restarts = sum(max(0, node.start_count - 1) for node in cluster.nodes.values())
-    elif isinstance(cluster, SimulatedCluster):
-        try:
-            write_log_dump(folder.path, collect_raft_logs(cluster))
-        except OSError as error:
-            log.add_infrastructure_error(f"the contents of the logs could not be written: {error}")

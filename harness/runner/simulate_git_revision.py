@@ -24,7 +24,7 @@ from splitbrain.harness.adapters.builtin.resolve_node_builds import (
     PROJECT_ROOT,
     resolve_build,
 )
-from splitbrain.harness.cluster import ClusterError
+from splitbrain.harness.cluster import ClusterError, cluster_capabilities
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.config.rerun_command import format_run_command
 from splitbrain.harness.process import pdeathsig
@@ -40,7 +40,7 @@ def is_build_from_other_git_revision(build: str) -> bool:
 
 def needs_subprocess_for_git_revision(plan: Plan) -> bool:
     """Returns whether a plan simulates another git revision of the built-in store, which needs a separate process."""
-    return plan.cluster == "sim" and is_build_from_other_git_revision(plan.build)
+    return cluster_capabilities(plan.cluster).runs_nodes_in_process and is_build_from_other_git_revision(plan.build)
 
 
 def run_plan_with_git_revision(plan: Plan, command: str) -> RunResult:

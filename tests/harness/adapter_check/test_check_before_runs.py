@@ -11,7 +11,7 @@ import pytest
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.config.plan import ADAPTER_CHECK_SKIPPED_WARNING
 from splitbrain.harness.failures import replay
-from splitbrain.harness.runner import cluster_lifecycle
+from splitbrain.harness.runner import real_cluster_session
 from tests.support.harness.cli import RunCli
 
 ADAPTER = f"{Path(__file__).parents[1]}/adapters/wrong/right.py"
@@ -27,7 +27,7 @@ def started_clusters(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[tu
         raise ClusterError("no nodes in this test")
 
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
-    monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", open_cluster)
+    monkeypatch.setitem(real_cluster_session.CLUSTER_OPENERS, "local", open_cluster)
     return attempts
 
 

@@ -16,7 +16,7 @@ from splitbrain.harness.commands.print_run_results import print_run_result
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.reports.run_report import render_report
-from splitbrain.harness.runner import cluster_lifecycle
+from splitbrain.harness.runner import real_cluster_session
 from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
@@ -75,7 +75,7 @@ def run_with(tmp_path, monkeypatch):
             return respond(request, cluster.now() / SECOND) or correct_response(request, state)
 
         cluster.respond = respond_or_default
-        monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", lambda **_: cluster)
+        monkeypatch.setitem(real_cluster_session.CLUSTER_OPENERS, "local", lambda **_: cluster)
         plan = Plan(seconds=12.0, rate=100.0, concurrency=10, recovery_seconds=1.0, out=str(tmp_path))
         return run_scenario(generate_scenario(plan), SilentProgress(), report=False)
 
@@ -156,7 +156,7 @@ def test_programming_error_is_shown_even_if_a_later_attempt_succeeds(tmp_path, m
                 0, Completion(request.worker, request.op, (*attempts, correct_response(request, self._state)))
             )
 
-    monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", lambda **_: RetryAfterBugCluster())
+    monkeypatch.setitem(real_cluster_session.CLUSTER_OPENERS, "local", lambda **_: RetryAfterBugCluster())
     plan = Plan(seconds=10.0, rate=100.0, concurrency=10, faults=(), out=str(tmp_path))
     result = run_scenario(generate_scenario(plan), SilentProgress(), report=False)
     assert result.outcome == "pass"

@@ -16,7 +16,7 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.loop_state import LoopState
 from splitbrain.harness.driver.scenario import generate_scenario
 from splitbrain.harness.failures import export_scenario, replay, shrink_sim
-from splitbrain.harness.runner import cluster_lifecycle
+from splitbrain.harness.runner import simulated_cluster_session
 from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.sim import run as sim_run
 from splitbrain.harness.sim.run import simulate
@@ -157,7 +157,7 @@ def test_all_commands_give_a_history_the_same_verdict(
         loop.log.completed = True
 
     monkeypatch.setattr(sim_run, "drive_simulated_run", record_history)
-    monkeypatch.setattr(cluster_lifecycle, "drive_simulated_run", record_history)
+    monkeypatch.setattr(simulated_cluster_session, "drive_simulated_run", record_history)
     plan = msgspec.structs.replace(make_plan(workload), out=str(tmp_path))
     scenario, failure = generate_scenario(plan), Failure("history", workload)
     result = run_scenario(scenario, SilentProgress())

@@ -22,7 +22,7 @@ from splitbrain.harness.campaigns.journal import read_journal
 from splitbrain.harness.campaigns.known_failures import KnownFailure, write_known_failures
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.runner import cluster_lifecycle
+from splitbrain.harness.runner import real_cluster_session
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.progress import SilentProgress
@@ -108,7 +108,7 @@ def test_infrastructure_errors_are_retried_up_to_the_limit_and_counted(
 
 
 def test_campaign_runs_the_real_driver_on_a_fake_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", lambda **_: FakeCluster())
+    monkeypatch.setitem(real_cluster_session.CLUSTER_OPENERS, "local", lambda **_: FakeCluster())
     matrix = Matrix(seeds=(1,), workloads=("register", "append"), faults=("kill",), time=12, rate=100, concurrency=10)
     report = run_campaign(Campaign("real", (matrix,)), tmp_path / "real.toml", tmp_path, SilentProgress())
     assert [record.outcome for record in report.results.records] == [Outcome.PASS] * 2

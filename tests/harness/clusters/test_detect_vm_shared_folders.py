@@ -9,7 +9,7 @@ import pytest
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.clusters import detect_vm_shared_folders
 from splitbrain.harness.config.plan import Plan
-from splitbrain.harness.runner import cluster_lifecycle
+from splitbrain.harness.runner import real_cluster_session
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.util.progress import SilentProgress
 
@@ -47,7 +47,7 @@ def test_run_prints_the_warning_before_it_starts_nodes(
         raise ClusterError("this test needs no nodes")
 
     mount_table.write_text("share / virtiofs rw 0 0\n")
-    monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", refuse_to_start)
+    monkeypatch.setitem(real_cluster_session.CLUSTER_OPENERS, "local", refuse_to_start)
     messages = []
     progress = SilentProgress()
     monkeypatch.setattr(progress, "print_message", messages.append)

@@ -11,7 +11,7 @@ import pytest
 
 from splitbrain.harness.adapters.catalog import prepare_adapter
 from splitbrain.harness.cluster import ClusterError
-from splitbrain.harness.runner.cluster_lifecycle import CLUSTER_OPENERS
+from splitbrain.harness.runner.real_cluster_session import CLUSTER_OPENERS
 
 pytestmark = [
     pytest.mark.skipif(

@@ -15,7 +15,7 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver.scenario import Scenario
 from splitbrain.harness.failures.replay import replay_on_real_cluster
 from splitbrain.harness.failures.replay_scenario_loader import load_replay_source
-from splitbrain.harness.runner import cluster_lifecycle, write_results
+from splitbrain.harness.runner import real_cluster_session, write_results
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.progress import SilentProgress
@@ -41,7 +41,7 @@ def progress() -> RecordingProgress:
 @pytest.fixture
 def make_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, progress: RecordingProgress) -> Callable[..., RunResult]:
     def run_on_cluster(fake: FakeCluster, rate: float = 100.0, *, with_report: bool = False) -> RunResult:
-        monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", lambda **_: fake)
+        monkeypatch.setitem(real_cluster_session.CLUSTER_OPENERS, "local", lambda **_: fake)
         with monkeypatch.context() as patch:
             if not with_report:
                 patch.setattr(write_results, "_write_tables_and_reports", lambda *_: None)
@@ -96,7 +96,7 @@ def test_replay_of_extended_run_has_all_its_faults_and_operations(
     first, second = FakeCluster(), FakeCluster()
     first.kills_miss_leader_until_ns = second.kills_miss_leader_until_ns = 12 * SECOND
     result = make_run(first)
-    monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", lambda **_: second)
+    monkeypatch.setitem(real_cluster_session.CLUSTER_OPENERS, "local", lambda **_: second)
     (replayed,) = replay_on_real_cluster(
         load_replay_source(tmp_path, result.run), "local", 1, tmp_path, "", progress, []
     ).runs
@@ -121,7 +121,7 @@ def test_extra_fault_is_shortened_to_fit_into_the_run(
     progress: RecordingProgress, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = FakeCluster()
-    monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", lambda **_: cluster)
+    monkeypatch.setitem(real_cluster_session.CLUSTER_OPENERS, "local", lambda **_: cluster)
     plan = Plan(seconds=12.0, rate=100.0, concurrency=10, faults=("partition",), time_scale=6.0, out=str(tmp_path))
     result = run_plan(plan, progress)
     assert [fault.family for _, fault in cluster.injected] == ["partition"]
@@ -182,7 +182,7 @@ def test_replay_uses_the_extended_baseline_of_the_original_run(
     make_run: Callable[..., RunResult], progress: RecordingProgress, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     result = make_run(FakeCluster(), rate=12.0)
-    monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", lambda **_: FakeCluster())
+    monkeypatch.setitem(real_cluster_session.CLUSTER_OPENERS, "local", lambda **_: FakeCluster())
     (replayed,) = replay_on_real_cluster(
         load_replay_source(tmp_path, result.run), "local", 1, tmp_path, "", progress, []
     ).runs

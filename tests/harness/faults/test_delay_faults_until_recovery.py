@@ -15,7 +15,7 @@ from splitbrain.harness.driver.scenario import build_replay_scenario, generate_s
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.schedule import generate_schedule
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.runner import cluster_lifecycle
+from splitbrain.harness.runner import real_cluster_session
 from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.util.progress import SilentProgress
 from splitbrain.harness.util.units import SECOND
@@ -99,7 +99,7 @@ def test_chaos_plans_again_if_cluster_supports_none_of_its_faults(tmp_path, monk
     scenario = next(scenario for scenario in map(generate_scenario, plans) if scenario.faults[0].family == "crash")
     cluster = FakeCluster()
     cluster.unsupported_faults = dict.fromkeys(("crash", "power", "disk", "stall"), "no namespaces")
-    monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", lambda **_: cluster)
+    monkeypatch.setitem(real_cluster_session.CLUSTER_OPENERS, "local", lambda **_: cluster)
     result = run_scenario(scenario, SilentProgress(), report=False)
     assert result.outcome == Outcome.PASS, result.reasons
     assert cluster.injected

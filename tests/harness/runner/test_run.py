@@ -33,7 +33,7 @@ from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.driver import scenario
 from splitbrain.harness.reports import run_report
 from splitbrain.harness.run_dir import ResultsWriteError, RunFolder, find_run_folder
-from splitbrain.harness.runner import cluster_lifecycle, write_results
+from splitbrain.harness.runner import cluster_lifecycle, real_cluster_session, write_results
 from splitbrain.harness.runner.run import run_plan, run_scenario
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.progress import SilentProgress
@@ -50,7 +50,7 @@ TIMED_PHASES = ("triggered", "installed", "healed")
 def make_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> MakeRun:
     def run_on_cluster(fake: FakeCluster, *, with_report: bool = False, **options: Any) -> RunResult:
         """Runs a plan on the cluster. Tables and reports take most of the time, so they are written only on request."""
-        monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", lambda **_: fake)
+        monkeypatch.setitem(real_cluster_session.CLUSTER_OPENERS, "local", lambda **_: fake)
         plan = Plan(**{"seconds": 12.0, "rate": 100.0, "concurrency": 10, "out": str(tmp_path), **options})
         with monkeypatch.context() as patch:
             if not with_report:
@@ -97,7 +97,7 @@ def test_node_data_is_kept_unless_the_run_passed(
         fake.respond = lose_all_updates if loses_updates else fake.respond
         return fake
 
-    monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", open_fake_cluster)
+    monkeypatch.setitem(real_cluster_session.CLUSTER_OPENERS, "local", open_fake_cluster)
     result = run_plan(Plan(seconds=12.0, rate=100.0, concurrency=10, out=str(tmp_path)), SilentProgress())
     assert result.outcome == ("violation" if loses_updates else "pass"), result.reasons
     assert (Path(result.run) / "nodes" / "n1" / "data").exists() == loses_updates
@@ -339,7 +339,7 @@ def test_failed_run_prunes_node_files_and_keeps_its_report(tmp_path: Path, monke
         )
         return cluster
 
-    monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", open_fake_cluster)
+    monkeypatch.setitem(real_cluster_session.CLUSTER_OPENERS, "local", open_fake_cluster)
     plan = Plan(seconds=12.0, rate=100.0, concurrency=10, workloads=("register",), faults=(), out=str(tmp_path))
     folder = Path(run_plan(plan, RecordingProgress()).run)
     remaining_files = {str(path.relative_to(folder)) for path in folder.glob("nodes/**/*") if path.is_file()}
@@ -662,7 +662,7 @@ def test_cluster_that_does_not_start_is_an_infrastructure_error(
 
     cluster = FakeCluster()
     make_run(cluster)
-    monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "docker", fail_to_open)
+    monkeypatch.setitem(real_cluster_session.CLUSTER_OPENERS, "docker", fail_to_open)
     result = make_run(cluster, cluster="docker")
     assert (result.outcome, result.reasons[0]) == ("infrastructure", "no free port between 1 and 2")
 

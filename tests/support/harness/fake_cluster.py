@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 
 from splitbrain.harness.analysis.detect_leader_failover import isolates_leader
@@ -49,6 +50,9 @@ class FakeCluster:
         self.node_exits_under = ""  # n2 exits shortly after the first fault of this type starts.
         self.exit_fields: dict[str, Any] = {}  # These fields are added to the `process-exited` event.
         self.interrupt_at_ns: int | None = None
+        # A whole run also uses these parts of `RealCluster`. The fake nodes have no logs and no local data to compare.
+        self.nodes: dict[str, Any] = {}
+        self.context = SimpleNamespace(admin=SimpleNamespace(has_local_state=False))
         self._clock = 0
         self._state: dict[str, Any] = {}
         self._events: list[tuple[int, int, ClusterReport]] = []
@@ -61,6 +65,12 @@ class FakeCluster:
 
     def check_fault_support(self, family: str) -> UnsupportedFault | None:
         return UnsupportedFault(family, self.unsupported_faults[family]) if family in self.unsupported_faults else None
+
+    def prepare_faults(self, fault_types: set[str]) -> None:
+        """Does nothing, because the fake faults need no set-up."""
+
+    def enable_automatic_restarts(self) -> None:
+        """Does nothing, because a fake node serves again right after it has exited."""
 
     def subscribe(self, kinds: frozenset[str]) -> None:
         self.subscribed_kinds = kinds

@@ -22,7 +22,7 @@ from splitbrain.harness.campaigns.compare.run_both_builds import (
 from splitbrain.harness.cluster import OperationAttempt, OperationRequest
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.outcome import Outcome
-from splitbrain.harness.runner import cluster_lifecycle
+from splitbrain.harness.runner import real_cluster_session
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult, make_interrupted_result
 from splitbrain.harness.util.errors import UsageError
@@ -61,7 +61,7 @@ def open_fake_cluster(adapter: PreparedAdapter, **_: Any) -> FakeCluster:
 @pytest.fixture
 def plan(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Plan:
     """Returns a plan whose runs use the real driver on a fake cluster."""
-    monkeypatch.setitem(cluster_lifecycle.CLUSTER_OPENERS, "local", open_fake_cluster)
+    monkeypatch.setitem(real_cluster_session.CLUSTER_OPENERS, "local", open_fake_cluster)
     # Clients send requests without pause during their turns, so a higher latency keeps the histories short.
     monkeypatch.setattr(fake_cluster, "LATENCY_NS", 40 * MILLISECOND)
     return Plan(workloads=("append",), faults=("kill",), seconds=10.0, rate=60.0, concurrency=5, out=str(tmp_path))

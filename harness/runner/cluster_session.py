@@ -1,0 +1,51 @@
+"""Defines `ClusterSession`, the steps of a run that depend on the kind of cluster.
+
+`cluster_lifecycle.py` calls these steps in the order in which they are defined here. `real_cluster_session.py`
+implements them for real nodes, and `simulated_cluster_session.py` for the simulator.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Protocol
+
+from splitbrain.harness.adapters.catalog import PreparedAdapter
+from splitbrain.harness.analysis.run_log import RunLog
+from splitbrain.harness.cluster import Cluster
+from splitbrain.harness.clusters.crash_during_first_boot import FirstStart
+from splitbrain.harness.driver.loop_state import LoopState
+from splitbrain.harness.driver.scenario import Scenario
+from splitbrain.harness.util.progress import ProgressReporter
+
+
+@dataclass(frozen=True)
+class SessionInputs:
+    """Holds what a session needs to start its cluster, and the run log and folder in which it records results."""
+
+    scenario: Scenario
+    adapter: PreparedAdapter
+    folder: Path
+    log: RunLog
+    progress: ProgressReporter
+    first_start: FirstStart
+
+
+class ClusterSession(Protocol):
+    """A started cluster, with the steps that one run performs on it."""
+
+    @property
+    def cluster(self) -> Cluster:
+        """Returns the cluster to which the run loop sends operations and faults."""
+
+    def prepare_faults(self) -> None:
+        """Sets up what the scheduled faults need. The run loop calls this just before the clients start."""
+
+    def run_test(self, loop: LoopState) -> None:
+        """Runs the clients and the faults until the test ends."""
+
+    def record_state_before_shutdown(self) -> None:
+        """Records the facts about the nodes that shutting them down would change."""
+
+    def record_state_after_shutdown(self) -> None:
+        """Records the facts about the nodes that are final only after the shutdown."""

@@ -1,0 +1,80 @@
+"""Implements `ClusterSession` for real nodes: local processes, containers, or a cluster that the user runs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from splitbrain.harness.adapter_check.run_conformance_checks import ClusterOpener
+from splitbrain.harness.adapters.catalog import PreparedAdapter
+from splitbrain.harness.analysis.scan_node_logs import record_node_log_positions
+from splitbrain.harness.clusters.compose_cluster import open_compose_cluster
+from splitbrain.harness.clusters.detect_vm_shared_folders import format_shared_folder_warning
+from splitbrain.harness.clusters.docker_cluster import open_docker_cluster
+from splitbrain.harness.clusters.external_cluster import open_external_cluster
+from splitbrain.harness.clusters.local_cluster import open_local_cluster
+from splitbrain.harness.clusters.real_cluster import RealCluster
+from splitbrain.harness.driver.loop import run_loop
+from splitbrain.harness.driver.loop_state import LoopState
+from splitbrain.harness.runner.cluster_session import SessionInputs
+
+CLUSTER_OPENERS: dict[str, ClusterOpener] = {"local": open_local_cluster, "docker": open_docker_cluster}
+"""These kinds of clusters start real nodes themselves, unlike an external cluster and the simulator."""
+
+
+def choose_cluster_start_function(cluster: str, adapter: PreparedAdapter) -> ClusterOpener:
+    """Returns the function that starts a cluster of real nodes. A Compose project always runs in Docker."""
+    return open_compose_cluster if adapter.deployment else CLUSTER_OPENERS[cluster]
+
+
+class RealClusterSession:
+    """Runs a test on real nodes, and records their log output and their restarts."""
+
+    def __init__(self, inputs: SessionInputs, open_cluster: Callable[..., RealCluster]) -> None:
+        self._log = inputs.log
+        self._adapter = inputs.adapter
+        plan = inputs.scenario.plan
+        self.cluster = open_cluster(
+            node_ids=plan.node_ids,
+            adapter=inputs.adapter,
+            folder=inputs.folder,
+            workers=plan.concurrency,
+            say=inputs.progress.print_message,
+            families=inputs.log.fault_types,
+            first_start=inputs.first_start,
+        )
+
+    def prepare_faults(self) -> None:
+        self.cluster.prepare_faults({*self._log.fault_types, *(fault.family for fault in self._log.schedule)})
+
+    def run_test(self, loop: LoopState) -> None:
+        """Runs the test, during which a node that exits by itself is restarted.
+
+        If the adapter can read each node's local data, the replicas are compared at the end.
+        """
+        self.cluster.enable_automatic_restarts()
+        admin = self.cluster.context.admin
+        if admin.has_local_state:
+            loop.read_replica = admin.fetch_local_state
+        run_loop(loop)
+
+    def record_state_before_shutdown(self) -> None:
+        """Records where each node's log ends, so that errors logged during the shutdown do not count as violations."""
+        outputs = {name: node.output for name, node in self.cluster.nodes.items()}
+        record_node_log_positions(self._log, outputs, self._adapter.capabilities, self.cluster.now())
+
+    def record_state_after_shutdown(self) -> None:
+        """Records how often the nodes were restarted, for the search history."""
+        self._log.restarts = sum(max(0, node.start_count - 1) for node in self.cluster.nodes.values())
+
+
+def start_managed_cluster(inputs: SessionInputs) -> RealClusterSession:
+    """Starts the nodes as local processes or as containers."""
+    if warning := format_shared_folder_warning(inputs.folder):
+        inputs.progress.print_message(warning)
+    return RealClusterSession(inputs, choose_cluster_start_function(inputs.scenario.plan.cluster, inputs.adapter))
+
+
+def connect_to_external_cluster(inputs: SessionInputs) -> RealClusterSession:
+    """Connects to nodes that the user has started."""
+    return RealClusterSession(inputs, partial(open_external_cluster, inputs.scenario.plan.at))
