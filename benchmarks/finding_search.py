@@ -153,10 +153,12 @@ def warm_up(launcher: Launcher, case: Case, folder: Path) -> None:
 
 
 def run_search(launcher: Launcher, case: Case, number: int, budget_seconds: float, folder: Path) -> Search:
-    """Searches until the case's bug shows or the budget is spent. Raises `SearchError`.
+    """Searches until the case's bug shows or the budget is spent.
 
     `run` stops at any violation. After one that is not the bug, it is started again with the rest of the budget and the
     same results folder, which holds the memory of the search.
+
+    Raises `SearchError` if Splitbrain gives no result.
     """
     shutil.rmtree(folder, ignore_errors=True)  # an interrupted try must not leave its memory to this one
     search = Search(case.name, number, budget_seconds, launcher.rate)

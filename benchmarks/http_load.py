@@ -80,7 +80,10 @@ class _Connection(asyncio.Protocol):
 
 
 def request_json(port: int, method: str, path: str, body: bytes = b"") -> tuple[int, Any]:
-    """Sends one request on a new connection, and returns the status and the decoded body. Raises `OSError`."""
+    """Sends one request on a new connection, and returns the status and the decoded body.
+
+    Raises `OSError` if the connection fails or the response is not HTTP.
+    """
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=REQUEST_TIMEOUT_SECONDS)
     try:
         connection.request(method, path, body)

@@ -55,7 +55,10 @@ class InstallError(Exception):
 
 
 def install(release: Release, cache: Path, mirror: str = DEBIAN_MIRROR) -> Path:
-    """Installs the release unless the cache has it, and returns the folder for PATH. Raises `InstallError`."""
+    """Installs the release unless the cache has it, and returns the folder for PATH.
+
+    Raises `InstallError` if the release cannot be installed.
+    """
     folder = cache / release.name
     marker = folder / "complete"
     if not marker.exists():

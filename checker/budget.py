@@ -200,7 +200,10 @@ class BudgetMeter:
         return stride
 
     def check_limits(self) -> None:
-        """Checks the deadline and, less often, the measured memory use. Raises `OutOfBudgetError`."""
+        """Checks the deadline and, less often, the measured memory use.
+
+        Raises `OutOfBudgetError` if either limit is exceeded.
+        """
         self._last_check_time = now = self.check_deadline()
         budget = self.budget
         if budget.bytes is None or now < self._next_measure_time:

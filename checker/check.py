@@ -22,7 +22,7 @@ from .history import History, Op, validate_history_type
 from .models import infer_meaning_of_update_results
 from .models.ambiguous_history_interpretation import Interpretation, MeaningChoice
 from .models.base import Model, ModelError, format_frozen_value, validate_operations
-from .models.detect_unchecked_results import find_unused_results
+from .models.detect_unchecked_results import describe_results_that_model_ignores
 from .models.extract_keys_from_values import (
     reject_keys_passed_as_read_arguments,
     require_keys_on_reads,
@@ -108,7 +108,7 @@ def check(
     verdict.warnings = [*verdict.warnings, *_collect_warnings(keyed, normalized, attempt)]
     verdict.ignored = [*find_unused_fields(history, model), *verdict.ignored, *attempt.interpretation.ignored]
     if not is_builtin_model(model):
-        verdict.ignored += find_unused_results(normalized, model, meter)
+        verdict.ignored += describe_results_that_model_ignores(normalized, model, meter)
     verdict.ignored += history.ignored
     if attempt.key_checks is not None:
         _report_merged_keys(normalized, attempt.model, meter, verdict)

@@ -179,9 +179,11 @@ def _normalize_function_names(history: History, model: Model | None) -> History:
 
 
 def resolve_model(name: str, init: Any = None, options: Mapping[str, Any] | None = None) -> Model:
-    """Returns the built-in or user-defined model that `--model` names. Raises `ModelError`.
+    """Returns the built-in or user-defined model that `--model` names.
 
     A user-defined model takes no initial value and no options, since its class defines them.
+
+    Raises `ModelError` if the model cannot be loaded.
     """
     if not is_model_file_path(name):
         return make_model(name, init, **(options or {}))

@@ -80,7 +80,9 @@ class MeteredOperations(Sequence[Op]):
 def build_linearizability_problem(model: Model, operations: Sequence[Op], meter: BudgetMeter | None = None) -> Problem:
     """Prepares the operations on one object for the linearizability algorithms.
 
-    To shrink the search, model states are merged if these operations cannot tell them apart. Raises `OutOfBudgetError`.
+    To shrink the search, model states are merged if these operations cannot tell them apart.
+
+    Raises `OutOfBudgetError` if time or memory runs out.
     """
     metered = operations
     if meter is not None:

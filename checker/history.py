@@ -428,7 +428,10 @@ class History:
 
     @staticmethod
     def from_frame(frame: Any) -> History:
-        """Creates a history from a pandas `DataFrame`. Raises `HistoryError`. See `pandas_frames.from_frame`."""
+        """Creates a history from a pandas `DataFrame`. See `pandas_frames.from_frame`.
+
+        Raises `HistoryError` if the frame is not a valid history.
+        """
         from .formats import pandas_frames  # Imported late because the readers import this module.
 
         return pandas_frames.from_frame(frame)

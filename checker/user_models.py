@@ -21,7 +21,10 @@ def is_model_file_path(name: str) -> bool:
 
 
 def load_model(name: str) -> Model:
-    """Returns the model that FILE.py:Name refers to, or the only model in FILE.py. Raises `ModelError`."""
+    """Returns the model that FILE.py:Name refers to, or the only model in FILE.py.
+
+    Raises `ModelError` if the file cannot be loaded or has no such model.
+    """
     match = _FILE_REFERENCE.fullmatch(name)
     assert match is not None
     file = match["file"]

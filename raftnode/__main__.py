@@ -159,7 +159,7 @@ def _make_parser() -> argparse.ArgumentParser:
 
 
 def parse_arguments(arguments: list[str]) -> tuple[Settings, Build]:
-    """Parses the command line into settings and a build. Raises CommandLineError."""
+    """Parses the command line into settings and a build. Raises CommandLineError if the options are invalid."""
     options = _make_parser().parse_args(arguments)
     members = tuple(filter(None, options.members.split(",")))
     peers = parse_name_value_pairs(options.peers, parse_address)

@@ -58,7 +58,10 @@ def get_certificate_dns_names(certificate: dict[str, Any] | None) -> frozenset[s
 
 
 def read_token(path: str) -> bytes:
-    """Reads the token from a file, which keeps it out of process listings. Raises OSError or ValueError."""
+    """Reads the token from a file, which keeps it out of process listings.
+
+    Raises OSError if the file cannot be read, and ValueError if it does not hold one ASCII word.
+    """
     with open(path, "rb") as file:
         token = file.read().strip()
     if not token or not token.isascii() or b" " in token:

@@ -199,7 +199,7 @@ def reply_of_old_term(_reply_term: int, _local_term: int) -> bool:
 @similar_public_bugs("logcabin/logcabin#44, bakwc/PySyncObj#169, async-raft/async-raft#108, canonical/raft#220")
 @planted(13, RAFT.may_commit)
 def commits_older_term(entry_term: int | None, _local_term: int) -> bool:
-    """Commits an entry as soon as a majority has it, even if the entry is from an older term (figure 8)."""
+    """Commits an entry as soon as a majority has it, even if the entry is from an older term (Raft paper, figure 8)."""
     return entry_term is not None
 
 

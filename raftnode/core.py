@@ -96,7 +96,7 @@ def recover(
     loaded: Loaded | None = None,
     promised: int = 0,
 ) -> Core:
-    """Builds a node from its persistent state (figure 2).
+    """Builds a node from its persistent state (Raft paper, figure 2).
 
     The node starts as a follower without a leader. Its commit index is the last index of its snapshot.
 
@@ -369,7 +369,10 @@ def _on_leader_contact(core: Core, term: int, leader: str, now: int) -> None:
 
 
 def _on_install_snapshot(core: Core, message: InstallSnapshot, now: int) -> None:
-    """Checks the sender and the term as for AppendEntries, then handles the snapshot part (figure 13)."""
+    """Handles one part of a snapshot from the leader, or rejects the message if its term is stale.
+
+    This is the InstallSnapshot RPC in figure 13 of the Raft paper.
+    """
     if not _accept_leader(core, message):
         return
     if not core.rules.accepts_leader_term(message.term, core.term):

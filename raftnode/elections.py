@@ -26,9 +26,11 @@ from .rules import QUESTION, REFUSAL, VOTE, quorum_value
 
 
 def become_follower(core: Core, now: int, term: int, leader: str, reason: str) -> None:
-    """Becomes a follower. A higher term clears the vote; within the same term the vote is kept (figure 2).
+    """Becomes a follower. A higher term clears the vote; within the same term the vote is kept.
 
     `leader` is "" if the leader is unknown. `reason` is logged if this node was the leader.
+
+    See the Raft paper, figure 2.
     """
     if core.role == FOLLOWER and leader == core.leader and term <= core.term:
         return
@@ -258,7 +260,10 @@ def _tally_votes(core: Core, now: int) -> None:
 
 
 def _become_leader(core: Core, now: int) -> None:
-    """Becomes the leader and appends a no-op entry, so that entries of earlier terms can commit (section 8)."""
+    """Becomes the leader and appends a no-op entry, so that entries of earlier terms can commit.
+
+    See the Raft paper, section 8.
+    """
     core.role = LEADER
     core.leader = core.id
     core.leader_since = core.quorum_contact_at = core.quorum_check_at = now

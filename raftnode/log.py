@@ -41,7 +41,10 @@ class Log:
         self.append(entries)
 
     def reset(self, base: Base) -> None:
-        """Discards all entries. The log continues after `base`, the last entry of a snapshot (figure 13, step 7)."""
+        """Discards all entries. The log continues after `base`, the last entry of a snapshot.
+
+        See the Raft paper, figure 13, step 7.
+        """
         self._entries.clear()
         self._digests[:] = [base.digest]
         self._sizes[:] = array("Q", (0,))

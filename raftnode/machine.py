@@ -286,7 +286,7 @@ def save_sessions(sessions: dict[str, Session]) -> Mapping[str, SavedSession]:
 
 
 def restore_state(_current: State, data: dict[str, Value], sessions: dict[str, SavedSession]) -> State:
-    """Returns the state from a snapshot, which replaces the whole current state (figure 13, step 8)."""
+    """Returns the state from a snapshot, which replaces the whole current state (Raft paper, figure 13, step 8)."""
     table = {name: _load_session(saved) for name, saved in sessions.items()}
     return State(_to_sorted_store(data), table, sum(session.size for session in table.values()))
 

@@ -168,7 +168,7 @@ NO_LOG = Base(0, 0, bytes(DIGEST_BYTES))
 
 @final
 class Snapshot(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """The metadata of a snapshot (figure 13)."""
+    """The metadata of a snapshot (Raft paper, figure 13)."""
 
     last: Base  # The last log entry that the snapshot includes.
     # The cluster configuration as of the snapshot's last entry, with the log index of that configuration (thesis 4.1).
@@ -275,7 +275,10 @@ class TimeoutNow(msgspec.Struct, frozen=True, gc=False, tag="timeout-now", array
 
 @final
 class InstallSnapshot(msgspec.Struct, frozen=True, gc=False, tag="install", array_like=True):
-    """One part of a snapshot, for a follower that needs entries that the leader has compacted (figure 13)."""
+    """One part of a snapshot, for a follower that needs entries that the leader has compacted.
+
+    See the Raft paper, figure 13.
+    """
 
     term: Count
     leader: str
@@ -533,7 +536,7 @@ Event = Arrived | Ticked | Persisted | ConnectionLost | Forgotten | SnapshotWant
 
 @final
 class HardState(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """The current term and vote: Raft's persistent state (figure 2), without the log."""
+    """The current term and vote: Raft's persistent state (Raft paper, figure 2), without the log."""
 
     term: int
     vote: str  # "" if the node has not voted in this term.

@@ -122,7 +122,10 @@ def on_step_down(core: Core) -> None:
 
 
 def on_append_entries(core: Core, message: AppendEntries) -> None:
-    """Appends the leader's entries if the previous entry matches, and advances the commit index (figure 2)."""
+    """Appends the leader's entries if the previous entry matches, and advances the commit index.
+
+    See the Raft paper, figure 2.
+    """
     rules = core.rules
     log = core.log
     prev_index = message.prev_index
@@ -204,7 +207,7 @@ def _acknowledge_entries(core: Core, message: AppendEntries, match: int) -> None
 
 
 def _reject_entries(core: Core, message: AppendEntries) -> None:
-    """Sends a rejection with a hint that lets the leader skip a whole term (end of section 5.3)."""
+    """Sends a rejection with a hint that lets the leader skip a whole term (Raft paper, end of section 5.3)."""
     log = core.log
     prev_index = message.prev_index
     conflict_term = log.term_at(prev_index)
@@ -347,7 +350,10 @@ def advance_durable_index(core: Core) -> None:
 
 
 def advance_commit_index(core: Core) -> None:
-    """Commits the last entry that a quorum has stored durably, if it belongs to the current term (section 5.4.2)."""
+    """Commits the last entry that a quorum has stored durably, if it belongs to the current term.
+
+    See the Raft paper, section 5.4.2.
+    """
     core.match_changed = False
     rules = core.rules
     matches = {peer: progress.match for peer, progress in core.progress.items()}

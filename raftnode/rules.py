@@ -153,7 +153,7 @@ def may_follow_leader(recorded_id: int, reported_id: int, local_cluster_id: int,
 
 
 def majority(voters: int) -> int:
-    """Returns the size of a majority. Any two majorities share a voter (section 5.2)."""
+    """Returns the size of a majority. Any two majorities share a voter (Raft paper, section 5.2)."""
     return voters // 2 + 1
 
 
@@ -163,12 +163,15 @@ def is_log_up_to_date(last_term: int, last_index: int, local_term: int, local_in
 
 
 def may_vote(vote: str, candidate: str) -> bool:
-    """Allows a vote for at most one candidate per term (section 5.2)."""
+    """Allows a vote for at most one candidate per term (Raft paper, section 5.2)."""
     return vote in {"", candidate}
 
 
 def vote_after_term_change(vote: str, local_term: int, term: int) -> str:
-    """Returns a node's vote after it moves to `term`. Only a higher term clears the vote (figure 2, section 5.2)."""
+    """Returns a node's vote after it moves to `term`. Only a higher term clears the vote.
+
+    See the Raft paper, figure 2, section 5.2.
+    """
     if term > local_term:
         return ""
     return vote
@@ -192,7 +195,10 @@ def same_attempt(reply_round: int, current_round: int) -> bool:
 
 
 def has_vote_quorum(quorum: Quorum, voter_sets: VoterSets, grants: Mapping[str, int]) -> bool:
-    """Checks whether the voters in `grants` form a quorum. Duplicate grants from one voter count once (section 5.2)."""
+    """Checks whether the voters in `grants` form a quorum. Duplicate grants from one voter count once.
+
+    See the Raft paper, section 5.2.
+    """
     return quorum_value(quorum, voter_sets, dict.fromkeys(grants, 1)) == 1
 
 
@@ -229,7 +235,7 @@ def accepts_timeout_now(leader_term: int, local_term: int, is_from_leader: bool)
 
 
 def reply_forces_step_down(reply_term: int, local_term: int) -> bool:
-    """Checks whether a reply has a higher term, which turns its receiver into a follower (section 5.1)."""
+    """Checks whether a reply has a higher term, which turns its receiver into a follower (Raft paper, section 5.1)."""
     return reply_term > local_term
 
 
@@ -261,21 +267,26 @@ def durable_index_after_truncation(last: int, truncated_from: int) -> int:
 
 
 def accepts_leader_term(leader_term: int, local_term: int) -> bool:
-    """Rejects AppendEntries with a stale term (figure 2, AppendEntries, receiver 1)."""
+    """Rejects AppendEntries with a stale term (Raft paper, figure 2, AppendEntries, receiver 1)."""
     return leader_term >= local_term
 
 
 def leader_has_committed_entry(local_term: int | None, leader_term: int) -> bool:
-    """Checks that the leader agrees with an entry that this follower has committed (figure 3, leader completeness).
+    """Checks that the leader agrees with an entry that this follower has committed.
 
     The entry must have the same term on both nodes. If the follower has compacted the entry, `local_term` is None and
     the check passes.
+
+    See the Raft paper, figure 3, leader completeness.
     """
     return local_term in {None, leader_term}
 
 
 def previous_entry_matches(local_prev_term: int | None, prev_term: int) -> bool:
-    """Checks that the follower has the entry that precedes the new entries (figure 2, AppendEntries, receiver 2)."""
+    """Checks that the follower has the entry that precedes the new entries.
+
+    See the Raft paper, figure 2, AppendEntries, receiver 2.
+    """
     return local_prev_term == prev_term
 
 
@@ -296,9 +307,11 @@ def entries_after_conflict(entries: tuple[Entry, ...], _tail: tuple[Entry, ...])
 
 
 def acknowledged_index(prev_index: int, entries: int, _last_index: int) -> int:
-    """Returns the index that a follower acknowledges: that of the last entry in the leader's message (section 5.3).
+    """Returns the index that a follower acknowledges: that of the last entry in the leader's message.
 
     The follower's log may be longer, but its later entries have not been compared with the leader's.
+
+    See the Raft paper, section 5.3.
     """
     return prev_index + entries
 
@@ -319,9 +332,11 @@ def follower_commit(leader_commit: int, verified_index: int, last_index: int) ->
 
 
 def conflict_hint(local_term: int | None, first_of_term: int, last_index: int) -> tuple[int, int]:
-    """Returns the hint in a rejection: the first index of the conflicting term, and that term (section 5.3).
+    """Returns the hint in a rejection: the first index of the conflicting term, and that term.
 
     If the follower's log is too short, the hint is the index after its last entry, and term 0.
+
+    See the Raft paper, section 5.3.
     """
     if local_term:
         return first_of_term, local_term
@@ -357,7 +372,7 @@ def quorum_index(quorum: Quorum, voter_sets: VoterSets, matches: Mapping[str, in
 
 
 def may_commit(entry_term: int | None, own_term: int) -> bool:
-    """Checks that an entry is from the leader's current term (section 5.4.2, figure 8).
+    """Checks that an entry is from the leader's current term (Raft paper, section 5.4.2, figure 8).
 
     A leader must not commit an entry from an older term just because a majority has stored it.
     """
@@ -365,7 +380,7 @@ def may_commit(entry_term: int | None, own_term: int) -> bool:
 
 
 def last_index_to_apply(commit: int, _last_index: int) -> int:
-    """Returns the last index that may be applied, which is the commit index (figure 2, all servers)."""
+    """Returns the last index that may be applied, which is the commit index (Raft paper, figure 2, all servers)."""
     return commit
 
 
@@ -383,17 +398,23 @@ def is_snapshot_due(entries: int, size: int, max_entries: int, max_bytes: int) -
 
 
 def last_index_to_compact(durable_snapshot_index: int, _newest_snapshot_index: int) -> int:
-    """Allows compaction only up to a durable snapshot, and not up to one that is still being written (section 7)."""
+    """Allows compaction only up to a durable snapshot, and not up to one that is still being written.
+
+    See the Raft paper, section 7.
+    """
     return durable_snapshot_index
 
 
 def should_install_snapshot(last_included: int, commit: int) -> bool:
-    """Checks that a snapshot is ahead of the commit index. An older one would undo committed entries (figure 13)."""
+    """Checks that a snapshot is ahead of the commit index. An older one would undo committed entries.
+
+    See the Raft paper, figure 13.
+    """
     return last_included > commit
 
 
 def should_keep_log_after_snapshot(local_term: int | None, snapshot_term: int) -> bool:
-    """Keeps the log only if it contains the snapshot's last included entry (figure 13, steps 6 and 7)."""
+    """Keeps the log only if it contains the snapshot's last included entry (Raft paper, figure 13, steps 6 and 7)."""
     return local_term == snapshot_term
 
 
@@ -403,7 +424,10 @@ def is_same_snapshot(digest: str, other_digest: str) -> bool:
 
 
 def snapshot_configuration(configurations: Sequence[IndexedConfiguration], last_included: int) -> IndexedConfiguration:
-    """Returns the configuration at a snapshot's last included index, which a joining node needs (section 7)."""
+    """Returns the configuration at a snapshot's last included index, which a joining node needs.
+
+    See the Raft paper, section 7.
+    """
     included = [
         (index, configuration) for index, configuration in configurations if not index or index <= last_included
     ]
@@ -411,7 +435,10 @@ def snapshot_configuration(configurations: Sequence[IndexedConfiguration], last_
 
 
 def applied_index_after_restore(last_included: int) -> int:
-    """Returns the applied index after loading a snapshot, which is the snapshot's last index (figure 13, step 8)."""
+    """Returns the applied index after loading a snapshot, which is the snapshot's last index.
+
+    See the Raft paper, figure 13, step 8.
+    """
     return last_included
 
 
@@ -427,7 +454,10 @@ def admit(command: Command, _get_value: Callable[[str], Value]) -> Command | Ans
 
 
 def entries_for_command(entry: Entry) -> tuple[Entry, ...]:
-    """Puts a command into one log entry, so that a transaction commits completely or not at all (section 5.3)."""
+    """Puts a command into one log entry, so that a transaction commits completely or not at all.
+
+    See the Raft paper, section 5.3.
+    """
     return (entry,)
 
 

@@ -127,7 +127,7 @@ def _chunk_lists(pairs: dict[str, Any]) -> None:
 
 
 def decode_snapshot_parts(parts: Iterable[bytes | memoryview]) -> tuple[SortedStore, dict[str, SavedSession]]:
-    """Returns the data and the sessions that the parts hold. Raises ContentError."""
+    """Returns the data and the sessions that the parts hold. Raises ContentError if a part cannot be decoded."""
     data = SortedStore()
     sessions: dict[str, SavedSession] = {}
     try:

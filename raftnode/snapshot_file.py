@@ -191,7 +191,10 @@ class SnapshotFiles:
         return msgspec.structs.replace(message, data=data)
 
     def read_part(self, snapshot_id: str, number: int) -> bytes | None:
-        """Returns one part of a snapshot, or None if a newer one has replaced it. Raises DamagedError or OSError."""
+        """Returns one part of a snapshot, or None if a newer one has replaced it.
+
+        Raises DamagedError if the part is corrupt, and OSError if it cannot be read.
+        """
         newest = self._newest
         if newest is None or newest.snapshot.id != snapshot_id:
             return None
@@ -227,7 +230,7 @@ def read_snapshot(
 ) -> tuple[Loaded, list[tuple[int, int]]]:
     """Decodes and verifies a snapshot file. Returns the snapshot, and the offset and size of each of its parts.
 
-    Raises DamagedError or ForeignError.
+    Raises DamagedError if the file is corrupt, and ForeignError if it has another format or belongs to another cluster.
     """
     records = []
     if data[: len(MAGIC)] == MAGIC:

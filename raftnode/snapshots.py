@@ -167,7 +167,10 @@ def _limits_during_transfer(core: Core) -> tuple[int, int]:
 
 
 def on_install_snapshot(core: Core, message: InstallSnapshot) -> None:
-    """Handles a snapshot part, or a query for the next expected part (figure 13). The caller has checked the term."""
+    """Handles a snapshot part, or a query for the next expected part. The caller has checked the term.
+
+    See the Raft paper, figure 13.
+    """
     snapshot = message.snapshot
     if not core.rules.should_install_snapshot(snapshot.last.index, core.commit):
         _send_install_reply(core, message.leader, snapshot, snapshot.frames, done=True)
@@ -206,7 +209,10 @@ def on_snapshot_corrupt(core: Core) -> None:
 
 
 def _install_snapshot(core: Core, event: SnapshotReady) -> None:
-    """Replaces the state, and discards the log unless it contains the snapshot's last entry (figure 13, steps 6-8)."""
+    """Replaces the state, and discards the log unless it contains the snapshot's last entry.
+
+    See the Raft paper, figure 13, steps 6-8.
+    """
     last = event.snapshot.last
     local_term = core.log.term_at(last.index)
     keeps_log = core.rules.should_keep_log_after_snapshot(local_term, last.term)

@@ -114,7 +114,7 @@ class _SegmentHeader(msgspec.Struct, frozen=True):
 
 
 def restore_term_and_vote(stored_term_and_vote: HardState) -> HardState:
-    """Restores both the term and the vote after a restart (figure 2, "persistent state on all servers")."""
+    """Restores both the term and the vote after a restart (Raft paper, figure 2, "persistent state on all servers")."""
     return stored_term_and_vote
 
 

@@ -92,7 +92,10 @@ def check_invariants(declaration: InvariantWorkload, history: History, final_pos
 
 
 def evaluate_response_invariant(declaration: InvariantWorkload, op: Op) -> BrokenInvariant | None:
-    """Evaluates the invariant of a successful operation, if it has one. Raises `InvariantError`."""
+    """Evaluates the invariant of a successful operation, if it has one.
+
+    Raises `InvariantError` if the invariant itself is faulty.
+    """
     operation = declaration.operations[op.f]
     if operation.invariant is None:
         return None

@@ -30,9 +30,11 @@ class BrokenInvariant(NamedTuple):
 
 
 def evaluate_invariant(invariant: Invariant, *arguments: Any, **named_arguments: Any) -> BrokenInvariant | None:
-    """Returns None if the invariant holds. Raises `InvariantError`.
+    """Returns None if the invariant holds.
 
     The invariant gets copies of the arguments, so that it cannot change the history.
+
+    Raises `InvariantError` if the invariant itself is faulty.
     """
     try:
         result = invariant(*copy.deepcopy(arguments), **copy.deepcopy(named_arguments))

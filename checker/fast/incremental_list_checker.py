@@ -66,7 +66,7 @@ class OnlineListChecker:
         self._open_ops: dict[int, None] = {}
 
     def invoke(self, position: int, f: str, value: object) -> None:
-        """Records an invocation. Raises `DuplicateAppendError`."""
+        """Records an invocation. Raises `DuplicateAppendError` if the element has been appended before."""
         self._open_ops[position] = None
         if f == "read":
             self._min_read_lengths[position] = self._longest_read
@@ -124,9 +124,9 @@ class OnlineListChecker:
             if not self._extend_chain(element, op):
                 return False
 
-        # Look for an acknowledged append whose element no read has seen. It has to take effect after this read, and
-        # after the appends of all elements that have been read. So it is a violation if it returned before this read
-        # began, or before one of those appends began.
+        # Find the earliest acknowledged append whose element no read has seen. That append must take effect after this
+        # read, and after the appends of all elements that reads have seen. The history is therefore invalid if the
+        # append returned before this read began, or before any of those other appends began.
         unread = self._unread_appends
         while unread and unread[0].chain_length:
             unread.popleft()

@@ -174,7 +174,9 @@ class _EdnParser:
 def parse_top_level_values(text: str) -> Iterator[tuple[int, Any]]:
     """Yields each top-level value with its first line number. For a top-level list or vector, yields the items.
 
-    Keywords are returned as strings that start with a colon. Raises `EdnError`.
+    Keywords are returned as strings that start with a colon.
+
+    Raises `EdnError` if the text is not valid EDN.
     """
     parser = _EdnParser(text)
     closing_bracket = None  # "]" or ")" if the values are inside a top-level vector or list.
@@ -196,7 +198,10 @@ def parse_top_level_values(text: str) -> Iterator[tuple[int, Any]]:
 
 
 def parse_first_value(text: str) -> tuple[Any, str]:
-    """Returns the first value in the text and the text after that value. Raises `EdnError`."""
+    """Returns the first value in the text and the text after that value.
+
+    Raises `EdnError` if the text is not valid EDN.
+    """
     parser = _EdnParser(text)
     return parser.parse_next_form(""), parser.remaining_text()
 

@@ -103,7 +103,10 @@ class FastHistoryBuilder:
         self._has_differing_list_value = False
 
     def add_events(self, events: Sequence[FastEvent], lines: Iterable[int]) -> None:
-        """Adds a block of events with their line numbers. Raises `FastPathError`."""
+        """Adds a block of events with their line numbers.
+
+        Raises `FastPathError` at an event that only the general reader can handle.
+        """
         self._reserve_rows(len(events))
         # This loop runs once per event, so attributes and bound methods are looked up in advance.
         columns, intern = self._builder.columns, self._builder.values.intern

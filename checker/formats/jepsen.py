@@ -50,7 +50,10 @@ _KEYWORD_FIELDS = ("type", "process", "f", "node", "op", "workload")
 
 
 def read_edn_events(text: str) -> NumberedEvents:
-    """Yields EDN maps, top-level or inside one vector or list. Raises `HistoryError` or `TruncatedInputError`."""
+    """Yields EDN maps, top-level or inside one vector or list.
+
+    Raises `HistoryError` if the text is not EDN, and `TruncatedInputError` if it ends within an event.
+    """
     try:
         yield from parse_top_level_values(text)
     except EdnError as error:

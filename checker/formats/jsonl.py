@@ -123,7 +123,10 @@ def write_json_lines(history: History, file: BinaryIO) -> list[str]:
 
 
 def read_json_array_events(text: str) -> NumberedEvents:
-    """Yields the events in a JSON array or in multi-line objects. Raises `HistoryError` or `TruncatedInputError`."""
+    """Yields the events in a JSON array or in multi-line objects.
+
+    Raises `HistoryError` if the text is not such JSON, and `TruncatedInputError` if it ends too early.
+    """
     decoder = json.JSONDecoder(parse_constant=convert_nan_or_infinity_to_string)
     is_array = _OBJECT_START.match(text) is None
     position = 0

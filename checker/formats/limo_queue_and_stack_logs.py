@@ -22,10 +22,12 @@ _REMOVE_FUNCTIONS = frozenset({"pop", "deq", "dequeue", "remove", "poll"})
 
 
 def read_limo_events(text: str) -> NumberedEvents:
-    """Yields the events in a log. The number in brackets becomes the process. Raises `HistoryError`.
+    """Yields the events in a log. The number in brackets becomes the process.
 
     The result "empty", from a remove that found no element, becomes None. If the call of a remove already names the
     element, as in `call pop(5)`, that element is the result.
+
+    Raises `HistoryError` at a line that is neither a call nor a return.
     """
     announced_results: dict[int, Any] = {}
     for number, line, _ in iter_numbered_lines(text):

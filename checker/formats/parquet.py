@@ -90,7 +90,10 @@ def _encode_dictionary_column(codes: Any, dictionary: Any) -> Any:
 
 
 def load(source: Source) -> History:
-    """Reads a file from `write_parquet_history`, or any table that `from_frame` accepts. Raises `HistoryError`."""
+    """Reads a file from `write_parquet_history`, or any table that `from_frame` accepts.
+
+    Raises `HistoryError` if the file is not valid Parquet or holds no valid history.
+    """
     import pyarrow as pa
     import pyarrow.parquet as pq
 

@@ -33,9 +33,11 @@ class Source:
     """
 
     def __init__(self, data: str | Path | bytes) -> None:
-        """Takes the path of a file, or the bytes themselves. Raises `OSError` and `HistoryError`.
+        """Takes the path of a file, or the bytes themselves.
 
         UTF-16 and UTF-32, as PowerShell and Excel write them, are converted to UTF-8, which all readers expect.
+
+        Raises `OSError` if the file cannot be read, and `HistoryError` if its content cannot be decoded.
         """
         self.name = ""
         if not isinstance(data, bytes):

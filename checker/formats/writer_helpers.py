@@ -59,7 +59,11 @@ def iter_events(history: History, *, echo: bool = False) -> Iterator[dict[str, A
 
 
 def _sort_events(columns: Columns) -> tuple[Integers, npt.NDArray[np.bool_]]:
-    """Returns two arrays in event order: the row of each event's operation, and whether the event is a completion."""
+    """Puts the invocations and completions of all operations into the order in which they happened.
+
+    Returns two arrays with one element per event. The first holds the index of the event's operation in `columns`. The
+    second is True for a completion, and False for an invocation.
+    """
     completed_rows = np.flatnonzero(columns.returned < NEVER)
     info_rows = _rows_with_info_event(columns)
     rows = np.concatenate([np.arange(len(columns)), completed_rows, info_rows])

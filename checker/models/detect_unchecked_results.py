@@ -13,12 +13,12 @@ from ..report_ignored_input import Ignored
 from .ambiguous_history_interpretation import summarize_unchecked_results
 from .base import Model, State
 from .update_result_meanings import parse_success_flag
-from .user_model_validation import make_smoke_test_budget_meter, strip_undeclared_fields
+from .user_model_validation import limit_time_for_model_smoke_test, strip_undeclared_fields
 
 _PROBED_OPERATIONS = 256
 
 
-def find_unused_results(history: History, model: Model, meter: BudgetMeter) -> list[Ignored]:
+def describe_results_that_model_ignores(history: History, model: Model, meter: BudgetMeter) -> list[Ignored]:
     """Returns notes that tell the user which operation results and errors a user-defined model did not check."""
     if type(model).step is Model.step:
         # To find out whether the model checks results, this module passes fake results to the model's `step` method.
@@ -52,7 +52,7 @@ def _functions_that_ignore_results(history: History, model: Model, meter: Budget
     operations = [strip_undeclared_fields(model, op) for op in islice(history, _PROBED_OPERATIONS)]
     undecided = {op.f for op in operations if _has_result(op)}
     ignoring: set[str] = set()
-    probe_meter = make_smoke_test_budget_meter(meter)
+    probe_meter = limit_time_for_model_smoke_test(meter)
     states: dict[object, State] = {}
     try:
         for op in probe_meter.iter_with_budget(operations):

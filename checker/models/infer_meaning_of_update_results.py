@@ -229,7 +229,9 @@ def _is_part_of_request(model: Model, op: Op) -> bool:
 
 
 def list_result_interpretations(raw_history: History, history: History, model: Model) -> list[Interpretation]:
-    """Lists the ways to interpret what the history's updates returned, starting with the strictest.
+    """Lists the possible meanings of the values that updates returned, starting with the strictest.
+
+    Clients differ in what they record. For example, an increment of a counter may return the old or the new value.
 
     `raw_history` is the history as it was read. In `history`, the operations have been renamed to the model's names.
     Raises `ModelError` if the results contradict the user's `--meaning` option.

@@ -177,10 +177,10 @@ earlier tokens.
         return text
 
     def refuses(self, op: Op) -> str:
-        # A successful acquire must return an integer token. The result false is also accepted, because many clients use
-        # it to mean "refused". There are two cases in which false is still an error:
-        # - Splitbrain recorded the history (`op.workload` is set). Splitbrain records a refusal as `fail`.
-        # - The user has subclassed this model. The checker reads false as a refusal only for built-in models.
+        # A successful acquire must return an integer token. As an exception, the result false is accepted in histories
+        # from other tools, many of which use it to mean "the lock was taken". Splitbrain's own histories, in which
+        # `op.workload` is set, record that case as `fail`. The exception does not apply to a user's subclass of this
+        # model, because the checker interprets false in this way only for built-in models.
         is_refusal = op.result is False and not op.workload and is_builtin_model(self)
         if op.f == "acquire" and op.type == OK and not is_integer(op.result) and not is_refusal:
             return f"an acquire must return its token, an integer, this is {op.result!r}"

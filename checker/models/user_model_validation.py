@@ -166,7 +166,7 @@ def smoke_test_user_model(model: Model, operations: Sequence[Op], meter: BudgetM
         return
     step = make_validated_step_function(model)
     state = model.init
-    probe_meter = make_smoke_test_budget_meter(meter)
+    probe_meter = limit_time_for_model_smoke_test(meter)
     try:
         for op in probe_meter.iter_with_budget(operations[:_PROBED_OPERATIONS]):
             if op.type != FAIL or model.observes(op):
@@ -179,7 +179,7 @@ def smoke_test_user_model(model: Model, operations: Sequence[Op], meter: BudgetM
         return
 
 
-def make_smoke_test_budget_meter(meter: BudgetMeter) -> BudgetMeter:
+def limit_time_for_model_smoke_test(meter: BudgetMeter) -> BudgetMeter:
     """Returns a meter that limits the smoke test of a user-defined model to a fraction of the remaining time."""
     seconds = meter.seconds_left()
     if seconds is not None:

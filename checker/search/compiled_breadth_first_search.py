@@ -90,7 +90,10 @@ class CompiledSweep:
         self._resize_buffers(min(limit, _INITIAL_CAPACITY), min(limit, _QUEUE_FACTOR * _INITIAL_CAPACITY), kernel.USED)
 
     def decide(self) -> OrderFound | Refuted | GaveUp:
-        """Checks linearizability. Gives up if the search gets too large. Raises `OutOfBudgetError`."""
+        """Checks linearizability. Gives up if the search gets too large.
+
+        Raises `OutOfBudgetError` if time or memory runs out.
+        """
         result = self.run()
         if result.give_up_reason is not None:
             return GaveUp(result.give_up_reason)
@@ -111,7 +114,9 @@ class CompiledSweep:
         """Runs the search through the first `upto` events, or through all events by default.
 
         The search stops earlier if it finds a violation or grows too large. `upto` and the result's `position` count
-        only the events of the key being checked. Raises `OutOfBudgetError`.
+        only the events of the key being checked.
+
+        Raises `OutOfBudgetError` if time or memory runs out.
         """
         scalars = self._memory.scalars
         event_count = len(self._input.events)

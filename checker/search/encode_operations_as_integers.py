@@ -107,9 +107,11 @@ class Transitions:
         return op_class
 
     def step(self, state: int, op_class: int) -> int:
-        """Applies an operation to a state and returns the next state, or ILLEGAL. Raises `OutOfBudgetError`.
+        """Applies an operation to a state and returns the next state, or ILLEGAL.
 
         Both arguments are integer IDs. `state_number` returns the ID of a state, and `class_of` that of an operation.
+
+        Raises `OutOfBudgetError` if time or memory runs out.
         """
         row = self._rows[state]
         next_state = row.get(op_class)

@@ -107,7 +107,11 @@ class OnlineSweep:
         self._running_ops[op.invoked] = op
 
     def complete(self, op: Op) -> None:
-        """Records that an operation ended as ok, fail or info. Raises `CannotCheckOnlineError`."""
+        """Records that an operation ended as ok, fail or info.
+
+        Raises `CannotCheckOnlineError` if the operation has a definite outcome but was already treated as
+        indeterminate.
+        """
         raise_if_not_checkable_online(self._model, op)
         # If an operation runs for too long, the search stops waiting and treats it as indeterminate. If it then ends as
         # ok or fail after all, the search may have missed a violation. For example, it may have let a failed write take
@@ -131,7 +135,7 @@ class OnlineSweep:
     def advance(self) -> Op | None:
         """Processes all events that are ready. Returns the first operation that cannot be linearized, or None.
 
-        Raises `CannotCheckOnlineError`.
+        Raises `CannotCheckOnlineError` if the search gets too large.
         """
         while self._waiting_events:
             if self._waiting_events[0][0] >= self.processed_until:

@@ -162,8 +162,9 @@ class OrderQuery(NamedTuple):
     # This is None for a weak model that allows even G-single, such as read committed. For such a model, the order of
     # the writes cannot affect the verdict, so the checker does not search for one.
     cycle_kind: str | None
-    # Says which edges count in addition to the dependencies. "-process" adds the order of each process's transactions,
-    # "-realtime" adds real-time order, and "" adds nothing.
+    # The suffix of the anomaly's name, as in G-single-realtime. It says which edges a cycle may use besides the
+    # dependencies between transactions: "-process" adds the order of each process's transactions, "-realtime" adds
+    # real-time order, and "" adds nothing.
     suffix: str
     # Some models cannot be checked directly. For those, this names a stricter model that is checked instead.
     stronger_model: str | None = None

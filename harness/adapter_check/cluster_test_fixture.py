@@ -274,7 +274,10 @@ class CheckFixture:
     def read_until_equal(
         self, f: str, key: str, expected: Any, *, home: str, seconds: float = REPLICATION_TIMEOUT_SECONDS
     ) -> Any:
-        """Reads until the value is `expected` or time runs out. Returns the last value. Raises `NoResponseError`."""
+        """Reads until the value is `expected` or time runs out. Returns the last value.
+
+        Raises `NoResponseError` if a read fails or times out.
+        """
         deadline = self.now_seconds() + seconds
         while (value := self.run_or_raise(f, key, home=home)) != expected and self.now_seconds() < deadline:
             self.poll_cluster(POLL_INTERVAL_SECONDS)
@@ -301,7 +304,7 @@ class CheckFixture:
                     )
 
     def call_adapter(self, node: str, method: str, seconds: float = PROBE_TIMEOUT_SECONDS) -> Any:
-        """Returns the result of an adapter method that takes a node. Raises `AdapterError`."""
+        """Returns the result of an adapter method that takes a node. Raises `AdapterError` if the method fails."""
         return self.cluster.client_processes.call_adapter(node, method, seconds=seconds)
 
     def fetch_start_command(self) -> list[str]:

@@ -233,7 +233,10 @@ def _is_installed(program_or_path: str) -> bool:
 
 
 def find_adapter(adapter_name: str) -> AdapterChoice:
-    """Parses the value of `--system`: NAME, NAME:ARGUMENT, FILE.py or FILE.py:Class. Raises `UsageError`."""
+    """Parses the value of `--system`: NAME, NAME:ARGUMENT, FILE.py or FILE.py:Class.
+
+    Raises `UsageError` if there is no such adapter.
+    """
     name, _, argument = adapter_name.partition(":")
     shipped = SHIPPED_ADAPTERS.get(name)
     if shipped and bool(shipped.argument_name) == bool(argument):

@@ -149,7 +149,7 @@ class ClientProcess:
         )
 
     def await_started(self) -> None:
-        """Waits until the adapter is loaded. Raises `AdapterError`."""
+        """Waits until the adapter is loaded. Raises `AdapterError` if the adapter cannot be loaded."""
         self._await_reply(START_CALL_ID, START_TIMEOUT_SECONDS, "loading the adapter")
 
     def call_adapter(self, method: str, arguments: tuple[Any, ...], timeout_seconds: float, **flags: bool) -> Any:
@@ -240,7 +240,7 @@ class ClientProcesses:
         self._processes_in_order = [self._processes[node.name] for node in client_nodes]
 
     def await_started(self) -> None:
-        """Waits until every process has loaded the adapter. Raises `AdapterError`."""
+        """Waits until every process has loaded the adapter. Raises `AdapterError` if a process cannot load it."""
         for process in self._processes.values():
             process.await_started()
 
@@ -249,10 +249,12 @@ class ClientProcesses:
         self._processes_in_order[request.worker % len(self._processes_in_order)].submit(request)
 
     def call_adapter(self, node: str, method: str, *arguments: Any, seconds: float, **flags: bool) -> Any:
-        """Calls an adapter method in the client process of `node`, and returns the result. Raises `AdapterError`.
+        """Calls an adapter method in the client process of `node`, and returns the result.
 
         `flags` can hold two options. In an upgrade test, `other=True` calls the adapter for the other version of the
         store. `first_start` tells the adapter whether the node is starting for the first time.
+
+        Raises `AdapterError` if the method fails.
         """
         return self._processes[node].call_adapter(method, arguments, seconds, **flags)
 

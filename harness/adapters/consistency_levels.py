@@ -34,7 +34,10 @@ MULTI_KEY_WORKLOADS = frozenset({"pair", "bank"})
 
 
 def parse_consistency_model(text: str) -> str:
-    """Returns the canonical name of a consistency model or an isolation level. Raises `UsageError`."""
+    """Returns the canonical name of a consistency model or an isolation level.
+
+    Raises `UsageError` if the name is unknown.
+    """
     if text in CONSISTENCY_MODELS:
         return text
     name = str(text).replace(" ", "-")

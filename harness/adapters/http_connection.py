@@ -54,7 +54,7 @@ class HttpConnection:
     """One connection, used by one thread. It never reconnects, repeats a request or follows a redirect."""
 
     def __init__(self, host: str, port: int, timeout_seconds: float) -> None:
-        """Connects. Raises `OSError`."""
+        """Connects. Raises `OSError` if the connection fails."""
         self._host, self._port = host, port
         self._socket = _open_tcp_connection(host, port, timeout_seconds)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

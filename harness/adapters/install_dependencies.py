@@ -48,13 +48,18 @@ def parse_dependencies(source: str, file_name: str) -> list[str]:
 def install_adapter_libraries(file: Path, print_message: LogMessage) -> str:
     """Installs the libraries that an adapter's file lists, unless they are cached, and returns their folder.
 
-    Returns "" if the file lists none. Raises `UsageError`.
+    Returns "" if the file lists none.
+
+    Raises `UsageError` if the installation fails.
     """
     return install_libraries(parse_dependencies(file.read_text(encoding="utf-8"), file.name), file.name, print_message)
 
 
 def install_libraries(dependencies: list[str], needed_by: str, print_message: LogMessage) -> str:
-    """Installs libraries unless they are cached. Returns their folder, or "" for an empty list. Raises `UsageError`."""
+    """Installs libraries unless they are cached. Returns their folder, or "" for an empty list.
+
+    Raises `UsageError` if the installation fails.
+    """
     if not dependencies:
         return ""
     cache_key = f"{sys.version_info[:2]} {sorted(dependencies)}"

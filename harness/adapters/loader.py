@@ -182,7 +182,10 @@ class LoadResult(msgspec.Struct, frozen=True):
 
 
 def load_adapter(choice: AdapterChoice) -> System:
-    """Imports an adapter's file, and returns a configured instance of the adapter. Raises `AdapterError`."""
+    """Imports an adapter's file, and returns a configured instance of the adapter.
+
+    Raises `AdapterError` if the file or the adapter in it cannot be loaded.
+    """
     path = Path(choice.file)
     try:
         module = _import_adapter_file(path, choice.libraries)
@@ -225,7 +228,10 @@ def _import_adapter_file(path: Path, libraries: str) -> ModuleType:
 
 
 def _find_adapter_class(module: ModuleType, path: Path, class_name: str) -> type[System]:
-    """Returns the adapter class with this name, or the file's last one if the name is "". Raises `AdapterError`."""
+    """Returns the adapter class with this name, or the file's last one if the name is "".
+
+    Raises `AdapterError` if there is no such class.
+    """
     classes = [
         value
         for value in vars(module).values()
@@ -271,7 +277,10 @@ def _configure_adapter(system: System, choice: AdapterChoice) -> None:
 
 
 def read_capabilities(system: System, role_counts: Mapping[str, int] | None = None) -> AdapterCapabilities:
-    """Validates an adapter's attributes, and returns them as plain data. Raises `AdapterError`."""
+    """Validates an adapter's attributes, and returns them as plain data.
+
+    Raises `AdapterError` if an attribute is invalid.
+    """
     _validate_attributes(system)
     adapter_class = type(system)
     file = Path(inspect.getfile(adapter_class))
@@ -373,7 +382,7 @@ def _read_optional_declarations(system: System) -> _OptionalDeclarations:
             "custom_faults": validate_optional_attributes.read_custom_faults(system),
             "log_errors": validate_optional_attributes.read_log_patterns(system, "log_errors"),
             "log_ignore": validate_optional_attributes.read_log_patterns(system, "log_ignore"),
-            "has_local_state": validate_optional_attributes.has_method_taking_node(system, "local_state"),
+            "has_local_state": validate_optional_attributes.has_method_with_node_argument(system, "local_state"),
             "notes": validate_optional_attributes.describe_ignored_attributes(system),
         }
     except validate_optional_attributes.DeclarationError as error:
@@ -402,7 +411,7 @@ def _read_role_declarations(system: System, role_counts: Mapping[str, int]) -> d
     faults = getattr(system, "faults", None)
     if not isinstance(faults, str | None):
         raise AdapterError(f'{adapter_name}.faults is {faults!r}; it must be text as for --faults: "kill:db,pause"')
-    has_readiness_check = validate_optional_attributes.has_method_taking_node(system, "ready")
+    has_readiness_check = validate_optional_attributes.has_method_with_node_argument(system, "ready")
     if hasattr(system, "ready") and not has_readiness_check:
         raise AdapterError(f"{adapter_name}.ready must be a method ready(self, node)")
     fields = {"default_faults": faults, "has_readiness_check": has_readiness_check}

@@ -101,7 +101,9 @@ def assign_compose_services_to_roles(
     """Groups the services of a Compose project into roles (kinds of nodes).
 
     Returns the roles and the containers to run. One-shot services, which run once during setup, belong to no role.
-    Raises `RoleError` or `UsageError`.
+
+    Raises `RoleError` if the adapter's roles do not match the services, and `UsageError` if there are too many one-shot
+    containers.
     """
     for name in declaration.one_shot:
         require_known_name("service in `one_shot`:", name, project.services)

@@ -37,7 +37,10 @@ def ensure_adapter_image(
     image_name: str | None,
     print_message: Callable[[str], None],
 ) -> Image:
-    """Returns the image of an adapter's nodes, and builds it if the Docker engine lacks it. Raises `ClusterError`."""
+    """Returns the image of an adapter's nodes, and builds it if the Docker engine lacks it.
+
+    Raises `ClusterError` if Docker is unreachable or the build fails.
+    """
     adapter_folder = Path(choice.file).parent
     with contextlib.closing(connect_to_engine()) as engine:
         # For the built-in store, the setting `source` is the folder with the store's code. Use an image that contains
@@ -63,7 +66,10 @@ def ensure_adapter_image(
 
 
 def look_up_image_id(image_name: str) -> str:
-    """Returns the id of the image that currently has this name. Raises `ClusterError`."""
+    """Returns the id of the image that currently has this name.
+
+    Raises `ClusterError` if Docker is unreachable or has no such image.
+    """
     with contextlib.closing(connect_to_engine()) as engine:
         return resolve_image_id(engine, image_name)
 

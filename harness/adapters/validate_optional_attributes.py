@@ -121,7 +121,7 @@ def read_maintenance_actions(adapter: System) -> list[str]:
     for action in actions:
         if not isinstance(action, str):
             raise DeclarationError(f"maintenance has {action!r}; it must list the names of methods, as strings")
-        if not has_method_taking_node(adapter, action):
+        if not has_method_with_node_argument(adapter, action):
             raise DeclarationError(f"maintenance names {action!r}, but there is no method {action}(self, node)")
     return list(dict.fromkeys(actions))
 
@@ -185,7 +185,7 @@ def read_log_patterns(adapter: System, name: str) -> list[str]:
     return patterns
 
 
-def has_method_taking_node(adapter: System, name: str) -> bool:
+def has_method_with_node_argument(adapter: System, name: str) -> bool:
     """Returns whether the adapter has a method that can be called with a node as its only argument."""
     if not callable(getattr(type(adapter), name, None)):
         return False

@@ -120,10 +120,10 @@ def describe_lost_data(log: RunLog, node: str, at_ns: int) -> list[str]:
 def _data_lost_by_node(step: FaultProgress, node: str) -> dict[str, Any]:
     """Returns which files of a node lost unsynced data in a power cut: their `paths`, and the number of `files`."""
     lost: dict[str, Any] = step.evidence.get("lost") or {}
-    # The layout of `lost` depends on the fault. A `crash` fault hits one node, so `lost` is already the result. A
-    # `power` fault can hit several nodes, so `lost` maps each node to its result. Only a `crash` fault records the
-    # system call at which the node died ("point").
-    return lost if "point" in step.evidence else lost.get(node, {})
+    # A `crash` fault hits one node, and records that node's losses directly. A `power` fault can hit several nodes, and
+    # records the losses by node.
+    is_crash_fault = "point" in step.evidence  # Only a `crash` fault records the system call at which the node died.
+    return lost if is_crash_fault else lost.get(node, {})
 
 
 def _fault_steps_until(log: RunLog, fault: Fault, at_ns: int) -> list[FaultProgress]:

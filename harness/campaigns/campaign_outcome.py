@@ -19,7 +19,7 @@ from splitbrain.harness.campaigns.failure_groups import (
     GroupSummary,
     classify_failure_as_new_or_known,
     format_date_and_revision,
-    join_known_failure_notes,
+    format_notes_on_known_failures,
     read_earlier_campaign_summaries,
 )
 from splitbrain.harness.campaigns.journal import CampaignMetadata
@@ -130,7 +130,7 @@ def _summarize_group(
         rate=report.results.estimate_failure_rate(group),
         builds=group.runs_by_build,
         build_signatures=group.build_signatures,
-        note=join_known_failure_notes(report.known, group.build_signatures),
+        note=format_notes_on_known_failures(report.known, group.build_signatures),
         cells=[format_campaign_configuration_label(report.metadata.cells[index].plan) for index in group.cell_indexes],
         reason=example.reason,
         active_faults=_read_faults_active_at_violation(example.run),

@@ -142,7 +142,7 @@ def classify_failure_as_new_or_known(
     return GroupStatus.KNOWN
 
 
-def join_known_failure_notes(known: Sequence[KnownFailure], build_signatures: Sequence[tuple[str, str]]) -> str:
+def format_notes_on_known_failures(known: Sequence[KnownFailure], build_signatures: Sequence[tuple[str, str]]) -> str:
     """Looks up failures in the user's list of known bugs, and returns the user's notes on them as one string.
 
     Each item of `build_signatures` is a build and the label of a failure, such as `stale-read/follower`.

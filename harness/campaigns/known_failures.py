@@ -111,7 +111,10 @@ def lookup_failure_triage_status(known: Sequence[KnownFailure], signature: str, 
 
 
 def read_known_failures(path: Path) -> tuple[KnownFailure, ...]:
-    """Returns the file's entries, or none if the file does not exist. Raises `UsageError`."""
+    """Returns the file's entries, or none if the file does not exist.
+
+    Raises `UsageError` if the file is unreadable or invalid.
+    """
     try:
         return msgspec.toml.decode(path.read_text(encoding="utf-8-sig"), type=_KnownFailuresFile).failure
     except FileNotFoundError:

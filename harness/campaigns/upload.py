@@ -79,7 +79,10 @@ def check_destination_writable(address: str, log_message: LogMessage) -> None:
 
 
 def upload_campaign(folder: Path, address: str, log_message: LogMessage) -> str:
-    """Copies a campaign's folder to `address`, and returns the address of the copy. Raises `StoreError`."""
+    """Copies a campaign's folder to `address`, and returns the address of the copy.
+
+    Raises `ResultsWriteError` if the copy fails.
+    """
     log_message(f"copying {folder.name} to {address}")
     try:
         destination = UploadDestination(address, log_message)

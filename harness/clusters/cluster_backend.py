@@ -71,7 +71,10 @@ class ClusterBackend:
     def start_all_nodes(
         self, nodes: Mapping[str, ClusterNode], describe_slow_start: Callable[[str, float], str]
     ) -> None:
-        """Starts the nodes for the first time, and waits until they serve. Raises `ClusterError`."""
+        """Starts the nodes for the first time, and waits until they serve.
+
+        Raises `ClusterError` if a node does not start.
+        """
         raise NotImplementedError
 
     def is_node_healthy(self, node: str) -> bool:

@@ -120,12 +120,18 @@ class ContainerNodeRuntime:
         self.spec = msgspec.structs.replace(self.spec, program=program, image=program.image or self.spec.image)
 
     def create_container(self) -> str:
-        """Creates the container without starting it, and returns its id. Raises `APIError`."""
+        """Creates the container without starting it, and returns its id.
+
+        Raises `APIError` if Docker rejects the request.
+        """
         self._container_id = _create_node_container(self._engine, self.spec)
         return self._container_id
 
     def start(self) -> None:
-        """Starts the container, and creates it first if necessary. Raises `APIError` or `ClusterError`."""
+        """Starts the container, and creates it first if necessary.
+
+        Raises `APIError` if Docker rejects a request, and `ClusterError` if the container does not start.
+        """
         container_id = self._container_id or self.create_container()
         self._close_process_handle()
         append_newline_if_missing(self.spec.program.folder / self.spec.program.output)
@@ -195,7 +201,10 @@ class ContainerNodeRuntime:
             stderr.write(message.encode())
 
     def send_signal(self, number: signal.Signals) -> None:
-        """Signals the node directly if possible, or else through Docker. Raises `APIError`."""
+        """Signals the node directly if possible, or else through Docker.
+
+        Raises `APIError` if Docker rejects the request.
+        """
         if self._container_id is None or self._exit_status is not None:
             return
         if self._process:
@@ -252,7 +261,7 @@ class ContainerNodeRuntime:
         return self._exit_status if self._output_drained.wait(seconds) else None
 
     def remove_container(self) -> None:
-        """Kills and removes the container if it exists. Raises `ClusterError`."""
+        """Kills and removes the container if it exists. Raises `ClusterError` if Docker cannot remove it."""
         if self._container_id is None:
             return
         try:
@@ -265,7 +274,7 @@ class ContainerNodeRuntime:
 
 
 def _create_node_container(engine: Engine, spec: ContainerSpec) -> str:
-    """Creates the container of a node, and returns its id. Raises `APIError`."""
+    """Creates the container of a node, and returns its id. Raises `APIError` if Docker rejects the request."""
     program, api = spec.program, engine.api
     options = spec.options or _choose_default_options(spec)
     launch = ContainerLaunch(program.command, dict(program.environment), {})

@@ -81,7 +81,10 @@ class DockerBackend(ClusterBackend):
         self._placeholder_id: str | None = None
 
     def set_up_infrastructure(self, node_count: int) -> None:
-        """Creates the Docker network, and takes control of its bridge if permitted. Raises `ClusterError`."""
+        """Creates the Docker network, and takes control of its bridge if permitted.
+
+        Raises `ClusterError` if the network cannot be created on this machine.
+        """
         # Ctrl-C is deferred until each new Docker resource has been recorded, so that the clean-up can remove it.
         with defer_interrupts():
             self.bridge = create_network(self.engine, self.run_id)

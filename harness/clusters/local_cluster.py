@@ -54,7 +54,10 @@ class LocalBackend(ClusterBackend):
         self._temporary_data_root: Path | None = None
 
     def set_up_infrastructure(self, node_count: int) -> None:
-        """Starts the network daemon, and the disk daemon if faults need it. Raises `ClusterError`."""
+        """Starts the network daemon, and the disk daemon if faults need it.
+
+        Raises `ClusterError` if a daemon cannot be started.
+        """
         self._ledger = ProcessLedger(self.run_id)
         self.cleanup_stack.append(("removing the list of the run's processes", self._ledger.delete_file))
         try:

@@ -44,10 +44,12 @@ class SidecarNetwork(RemoteNetwork):
         client_addresses: Sequence[str],
         on_error: Callable[[BaseException], None],
     ) -> None:
-        """Starts the sidecar from `image`, which must contain Python and msgspec. Raises `HostError`.
+        """Starts the sidecar from `image`, which must contain Python and msgspec.
 
         `on_error` is called if the sidecar exits before `close`. Partitions can then no longer be healed, and the nodes
         must not be blamed for that.
+
+        Raises `HostError` if the container does not start.
         """
         super().__init__(RpcClient("the helper container", self._send_call))
         self._engine = engine

@@ -65,7 +65,10 @@ class NodeStartup:
         map_in_threads(self._start_node_with_install_hint, [self._nodes[name] for role in roles for name in role.nodes])
 
     def _start_waiting_roles(self) -> None:
-        """Starts each group of nodes as soon as the nodes that it depends on are ready. Raises `ClusterError`."""
+        """Starts each group of nodes as soon as the nodes that it depends on are ready.
+
+        Raises `ClusterError` if a node does not start.
+        """
         waiting = [role for role in self._topology.roles if role.starts_after]
 
         def list_startable_roles() -> list[RoleLayout]:
@@ -111,7 +114,10 @@ class NodeStartup:
             raise ClusterError(message) from error
 
     def await_all_serving(self) -> None:
-        """Waits until every node accepts connections and is ready. Raises `NodeNotServingError`."""
+        """Waits until every node accepts connections and is ready.
+
+        Raises `NodeNotServingError` if a node exits or takes too long.
+        """
         self._await_starting_nodes(until=lambda: all(node.is_serving for node in self._nodes.values()))
 
     def _await_starting_nodes(self, until: Callable[[], bool]) -> None:

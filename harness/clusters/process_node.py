@@ -166,7 +166,10 @@ class ChildProcessStarter:
         folder: Path,
         streams: tuple[int, int, int],
     ) -> ChildProcess:
-        """Starts a child process. It uses the host's own network, so `address` is ignored. Raises `OSError`."""
+        """Starts a child process. It uses the host's own network, so `address` is ignored.
+
+        Raises `OSError` if the process cannot be started.
+        """
         stdin, stdout, stderr = streams
 
         def spawn_child() -> subprocess.Popen[bytes]:

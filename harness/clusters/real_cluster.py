@@ -271,15 +271,20 @@ class RealCluster:
     # --- Starting nodes ---
 
     def build_program(self, node: str, variant: str) -> NodeProgram:
-        """Returns the command line and environment with which a node is started. Raises `ClusterError`.
+        """Returns the command line and environment with which a node is started.
 
         `variant` selects one of three commands: run the store's main build, run a second build of it, or join an
         existing cluster.
+
+        Raises `ClusterError` if the adapter cannot provide them.
         """
         return self.backend.wrap_program(self._request_program_from_adapter(node, variant))
 
     def _request_program_from_adapter(self, node: str, variant: str) -> NodeProgram:
-        """Requests a node's command line and environment from the adapter. Raises `ClusterError`."""
+        """Requests a node's command line and environment from the adapter.
+
+        Raises `ClusterError` if the adapter fails, or if the run lacks the requested build.
+        """
         adapter = self.adapter.other_build if variant == OTHER_BUILD else self.adapter
         if adapter is None:
             raise ClusterError("this run has no other build: name one with --other-build")
@@ -322,7 +327,10 @@ class RealCluster:
         self._node_starting.set()
 
     def await_all_serving(self) -> None:
-        """Waits until every node accepts connections and is ready. Raises `NodeNotServingError`."""
+        """Waits until every node accepts connections and is ready.
+
+        Raises `NodeNotServingError` if a node exits or takes too long.
+        """
         self._startup.await_all_serving()
 
     def enable_automatic_restarts(self) -> None:
@@ -333,7 +341,10 @@ class RealCluster:
     # --- Operations and faults ---
 
     def prepare_faults(self, fault_types: Collection[str]) -> None:
-        """Does the set-up that these fault types need before the first client operation. Raises `ClusterError`."""
+        """Does the set-up that these fault types need before the first client operation.
+
+        Raises `ClusterError` if the set-up fails.
+        """
         steps = self.nemesis.preparation_steps(fault_types)
         if steps and self._must_poll_for_leader:
             # Some faults need the nodes' data files in order to prepare. A node may open its port before it creates

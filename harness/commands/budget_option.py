@@ -9,7 +9,10 @@ from splitbrain.harness.util.errors import UsageError
 
 
 def parse_budget_seconds(text: str | None) -> float | None:
-    """Accepts a number of seconds, or a duration such as 10m. Raises `UsageError`."""
+    """Accepts a number of seconds, or a duration such as 10m.
+
+    Raises `UsageError` if the text is neither, or is not above zero.
+    """
     if text is None:
         return None
     try:

@@ -60,8 +60,8 @@ from splitbrain.harness.commands.check_run_folder import (
     describe_violation_not_visible_in_history,
     find_run_consistency_model,
     list_histories_to_check,
+    load_user_workloads_of_saved_run,
     recheck_history_with_run_settings,
-    register_workloads_of_run,
 )
 from splitbrain.harness.commands.terminal_output import (
     JsonOption,
@@ -144,7 +144,7 @@ def run_cli_command(
     require_positive_options(budget=seconds, idle=idle, steps=steps, workers=workers)
     if workload is not None and workload not in WORKLOADS:
         for file in files:
-            register_workloads_of_run(file)
+            load_user_workloads_of_saved_run(file)
     model_options = {
         "meaning": meaning,
         "consistency": consistency,

@@ -91,7 +91,7 @@ def list_histories_to_check(path: Path, settings: CheckSettings) -> list[History
         return [HistoryToCheck(exact_copy, settings.workload)]
     if settings.workload is not None or not (path / "run.json").is_file():
         return [HistoryToCheck(history, settings.workload)]
-    load_error = register_workloads_of_run(path)
+    load_error = load_user_workloads_of_saved_run(path)
     present = _read_workload_names(history)
     # Suppose that a history contains the workloads A and B, but B cannot be loaded because its file has moved. Checking
     # only A would hide that B was never checked, so an error is raised.
@@ -105,7 +105,7 @@ def list_histories_to_check(path: Path, settings: CheckSettings) -> list[History
     return [HistoryToCheck(history, workload) for workload in workloads] or [HistoryToCheck(history, None)]
 
 
-def register_workloads_of_run(path: Path) -> UserWorkloadError | None:
+def load_user_workloads_of_saved_run(path: Path) -> UserWorkloadError | None:
     """Loads the user-defined workloads that a run used. `path` is the run's folder or its history file.
 
     If a workload file cannot be loaded, the error is returned instead of raised.

@@ -49,7 +49,10 @@ class WrittenClient(msgspec.Struct, frozen=True):
 
 
 def write_client_template(language: str, adapter_path: Path) -> WrittenClient:
-    """Writes a client to the new folder NAME_client, next to the adapter NAME.py. Raises `UsageError`."""
+    """Writes a client to the new folder NAME_client, next to the adapter NAME.py.
+
+    Raises `UsageError` if the folder exists or cannot be written.
+    """
     template = CLIENT_TEMPLATES[require_known_name("client language", language, CLIENT_TEMPLATES)]
     folder = adapter_path.with_name(f"{adapter_path.stem}_client")
     if folder.exists():

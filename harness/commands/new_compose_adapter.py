@@ -63,7 +63,11 @@ class ComposeSkeleton(msgspec.Struct, frozen=True):
 
 
 def write_compose_adapter(compose_files: Sequence[Path], adapter_path: Path, client_language: str | None) -> None:
-    """Writes an adapter in which only the client is left to fill in. Raises `UsageError` or `ClusterError`."""
+    """Writes an adapter in which only the client is left to fill in.
+
+    Raises `UsageError` if the file exists or cannot be written, and `UsageError` or `ClusterError` if the Compose
+    project cannot be read.
+    """
     if adapter_path.exists():
         raise UsageError(f"{adapter_path} exists already: choose another name")
     skeleton = _describe_compose_project(compose_files, adapter_path)
@@ -93,7 +97,9 @@ def write_compose_adapter(compose_files: Sequence[Path], adapter_path: Path, cli
 def _describe_compose_project(given_files: Sequence[Path], adapter_path: Path) -> ComposeSkeleton:
     """Reads the Compose files, and generates the adapter code that describes their services.
 
-    Details such as the client ports are guessed. Raises `UsageError` or `ClusterError`.
+    Details such as the client ports are guessed.
+
+    Raises `UsageError` or `ClusterError` if the project cannot be read or has no long-running service.
     """
     files = _add_override_file([Path(os.path.abspath(file)) for file in given_files])  # noqa: PTH100 - Links stay.
     profiles = tuple(filter(None, os.environ.get("COMPOSE_PROFILES", "").split(",")))
@@ -135,9 +141,9 @@ def _add_override_file(files: list[Path]) -> tuple[Path, ...]:
 
 
 def _inspect_available_images(project: Project) -> dict[str, ImageDefaults]:
-    """Returns the default settings of the project's images, such as their ports, to help guess the adapter's roles.
+    """Returns, for each service of a Compose project, the settings of its Docker image, such as the exposed ports.
 
-    Images that Docker does not have yet are skipped.
+    The generated adapter guesses the client ports from them. Services whose image Docker lacks are left out.
     """
     defaults = {}
     with contextlib.suppress(ClusterError), contextlib.closing(connect_to_engine()) as engine:

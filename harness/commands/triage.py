@@ -22,7 +22,7 @@ from splitbrain.harness.campaigns.failure_groups import (
     GroupSummary,
     classify_failure_as_new_or_known,
     format_failure_rate,
-    join_known_failure_notes,
+    format_notes_on_known_failures,
     list_campaign_folders,
     read_basic_campaign_info,
     read_campaign_summary,
@@ -198,7 +198,7 @@ def _update_group_status(group: GroupSummary, known: Sequence[KnownFailure]) -> 
     build_signatures = group.build_signatures or list(itertools.product(group.builds, group.all_signatures))
     status, note = (
         classify_failure_as_new_or_known(known, build_signatures),
-        join_known_failure_notes(known, build_signatures),
+        format_notes_on_known_failures(known, build_signatures),
     )
     return replace(group, status=status, note=note)
 

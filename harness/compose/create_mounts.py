@@ -51,7 +51,7 @@ class RunMounts:
         return self._temporary_folder / "volumes" / storage.name
 
     def create_storages(self) -> None:
-        """Creates the empty volumes, and copies the host's paths. Raises `ClusterError`."""
+        """Creates the empty volumes, and copies the host's paths. Raises `ClusterError` if a path cannot be copied."""
         originals = {storage.original for storage in self._plan.storages if storage.original}
         for storage in self._plan.storages:
             path = self.locate(storage)
@@ -132,10 +132,12 @@ class RunMounts:
         return path
 
     def prepare_sources(self, engine: Engine, run_id: str, instance: Instance) -> None:
-        """Creates the missing folders that a container mounts, and fills its empty volumes. Raises `APIError`.
+        """Creates the missing folders that a container mounts, and fills its empty volumes.
 
         Call this just before the container is created, because an earlier service may create a file that this container
         mounts.
+
+        Raises `APIError` if Docker rejects a request.
         """
         self._seed_volumes(engine, run_id, instance)
         for source in map(self._locate_source, self._plan.mounts[instance]):
@@ -205,7 +207,9 @@ def copy_tree_preserving_ownership(source: Path, destination: Path, emptied: Col
     """Copies a file or a folder, keeping modes and times. Owners are kept too if the harness runs as root.
 
     The folders listed in `emptied`, and the results folders of test runs, are copied without their contents. Sockets,
-    pipes and devices are skipped. Raises `OSError`.
+    pipes and devices are skipped.
+
+    Raises `OSError` if the copy fails or is too large.
     """
     copied_bytes = 0
 

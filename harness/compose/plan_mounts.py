@@ -101,10 +101,11 @@ def _list_declared_mounts(deployment: Deployment, instance: Instance) -> list[Mo
 
 
 def _find_storage_key(mount: Mount, copied_paths: set[Path]) -> StorageKey | None:
-    """Returns the name of the mounted volume, or for a bind mount the host path that the run will copy.
+    """Identifies the storage behind a mount: a volume by its name, and a bind mount by a path on the host.
 
-    A run works on a copy of each host path that a service may write to, so that the user's files stay unchanged.
-    Returns None for a bind mount that lies outside all of these `copied_paths`.
+    A run works on copies of the host paths that services may write to, so that the user's files stay unchanged.
+    `copied_paths` lists these paths. For a bind mount, the result is the one that contains the mount's source, or None
+    if none does.
     """
     if mount.type == "volume":
         return mount.source

@@ -55,7 +55,10 @@ class ServiceImage(msgspec.Struct, frozen=True):
 def ensure_service_images(
     engine: Engine, source: ComposeSource, project: Project, report_progress: ProgressReporter
 ) -> dict[str, ServiceImage]:
-    """Returns the image of each service, after building those that have a `build`. Raises `ClusterError`."""
+    """Returns the image of each service, after building those that have a `build`.
+
+    Raises `ClusterError` if an image is missing or cannot be built.
+    """
     tags = _build_service_images(source, project, report_progress)
     # Splitbrain builds images under new tags, and not under the tags in the Compose file. But one service may use the
     # image that another service builds, and name it by the Compose file's tag. This dict maps each such tag to the new
@@ -76,7 +79,10 @@ def ensure_service_images(
 
 
 def find_service_image(engine: Engine, tag: str, display_name: str) -> ServiceImage | None:
-    """Returns the image with this tag, or None if the engine does not have it. Raises `ClusterError`."""
+    """Returns the image with this tag, or None if the engine does not have it.
+
+    Raises `ClusterError` if the engine cannot be queried.
+    """
     try:
         details = engine.api.inspect_image(tag)
     except ImageNotFound:

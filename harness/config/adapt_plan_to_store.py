@@ -71,7 +71,7 @@ def fit_plan_to_adapter(
     Raises:
         UsageError: No workload suits the adapter, or the user has requested a workload or fault that it cannot run.
     """
-    plan = fit_plan_to_roles(plan, capabilities)
+    plan = apply_adapter_node_roles_to_plan(plan, capabilities)
     validate_custom_fault_names(plan.system, capabilities.custom_faults, plan.faults)
     consistency_model = plan.promises if "promises" in plan.explicit_fields else capabilities.consistency_model
     has_default_workloads = plan.workloads == Plan().workloads and "workloads" not in plan.explicit_fields
@@ -114,7 +114,7 @@ def fit_plan_to_adapter(
     )
 
 
-def fit_plan_to_roles(plan: Plan, capabilities: AdapterCapabilities) -> Plan:
+def apply_adapter_node_roles_to_plan(plan: Plan, capabilities: AdapterCapabilities) -> Plan:
     """Returns the plan with the node roles and custom faults that the adapter declares.
 
     If there are roles, the default request rate and number of clients are adjusted too. Raises `UsageError` if

@@ -25,7 +25,9 @@ def set_plan_workloads_from_adapter(plan: Plan, entries: Iterable[str]) -> Plan:
     """Returns the plan with the given workloads, and loads any that are defined by the store's adapter.
 
     Each entry is a workload's name, or a file path relative to the adapter. Unknown names are kept, so that the caller
-    can report them. Raises `UsageError`.
+    can report them.
+
+    Raises `UsageError` if a workload file cannot be loaded.
     """
     if plan.system.partition(":")[0] in SHIPPED_ADAPTERS:
         return copy_plan_with_workloads(plan, list(entries))

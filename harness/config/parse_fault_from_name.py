@@ -9,7 +9,7 @@ from splitbrain.harness.cluster import Fault
 from splitbrain.harness.config.plan import FAULT_NAMES_BY_KIND
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES, all_variants_of, expand_short_fault_name
 from splitbrain.harness.faults.parse_targeted_fault_names import expand_fault_name_per_target
-from splitbrain.harness.faults.schedule_targeted_faults import choose_schedule_policy
+from splitbrain.harness.faults.schedule_targeted_faults import build_scheduling_rules_for_fault_type
 from splitbrain.harness.topology import Topology
 from splitbrain.harness.util.errors import UsageError, require_known_name
 
@@ -31,7 +31,7 @@ def build_fault_from_name(
         raise UsageError(f"several fault types have the kind {name!r}: choose {qualified_names}")
     if rest and rest not in all_variants_of(fault_type):
         expand_fault_name_per_target(full_name, topology)
-    policy = choose_schedule_policy(fault_type, [full_name], topology)
+    policy = build_scheduling_rules_for_fault_type(fault_type, [full_name], topology)
     nodes = topology.node_ids
     order = tuple(Random(number).sample(nodes, len(nodes)))  # noqa: S311 - not used for security
     rng = Random(number)  # noqa: S311 - not used for security

@@ -278,7 +278,10 @@ def mark_explicit_fields(plan: Plan, fields_set_by_user: Collection[str]) -> Pla
 
 
 def copy_plan_with_workloads(plan: Plan, names: Sequence[str]) -> Plan:
-    """Returns the plan with these workloads, each given by its name or by its Python file. Raises `UsageError`."""
+    """Returns the plan with these workloads, each given by its name or by its Python file.
+
+    Raises `UsageError` if a workload cannot be found or loaded.
+    """
     workloads: list[str] = []
     for name in names:
         if name.endswith(".py"):
@@ -290,7 +293,10 @@ def copy_plan_with_workloads(plan: Plan, names: Sequence[str]) -> Plan:
 
 
 def register_user_workloads(plan: Plan) -> Plan:
-    """Adds the workloads of the plan's files to the catalog, and returns the plan unchanged. Raises `UsageError`."""
+    """Adds the workloads of the plan's files to the catalog, and returns the plan unchanged.
+
+    Raises `UsageError` if a file cannot be loaded.
+    """
     for file in plan.workload_files:
         _load_workload_file(file)
     return plan

@@ -87,7 +87,10 @@ def describe_non_default_fields(plan: Plan) -> str:
 
 
 def _find_option_value(plan: Plan, field: str) -> str | None:
-    """Returns the command-line value for a field of the plan, or None if the command needs no option for it."""
+    """Returns the text that sets one field of the plan on the command line, such as "5" for `--nodes`.
+
+    Returns None if the option can be left out, for example because the field has its default value.
+    """
     is_explicit = field in plan.explicit_fields
     if (field == "faults" and plan.schedule) or (field == "promises" and not is_explicit):
         return None

@@ -37,7 +37,10 @@ class UserWorkloadError(Exception):
 
 
 def register_workload_file(file: str) -> tuple[str, ...]:
-    """Adds the workloads of a file to the catalog, and returns their names. Raises `UserWorkloadError`."""
+    """Adds the workloads of a file to the catalog, and returns their names.
+
+    Raises `UserWorkloadError` if the file cannot be loaded or defines no workload.
+    """
     path = Path(file).resolve()
     if not path.is_file():
         raise UserWorkloadError(
@@ -53,7 +56,10 @@ def register_workload_file(file: str) -> tuple[str, ...]:
 
 
 def register_adapter_workloads(path: Path) -> None:
-    """Adds the workloads of an adapter's file, and of the files that it lists. Raises `UserWorkloadError`."""
+    """Adds the workloads of an adapter's file, and of the files that it lists.
+
+    Raises `UserWorkloadError` if a file cannot be loaded.
+    """
     module = _load_workload_module(path, str(path))
     _register_workloads_of_module(module, path, str(path))
     for entry in list_workloads_of_adapters(module):

@@ -32,7 +32,7 @@ class ContainerLaunch(msgspec.Struct, frozen=True):
 
 
 def read_image_environment(engine: Engine, image_id: str) -> dict[str, str]:
-    """Returns the variables that an image sets with ENV. Raises `APIError`."""
+    """Returns the variables that an image sets with ENV. Raises `APIError` if Docker rejects the request."""
     assignments = (engine.api.inspect_image(image_id).get("Config") or {}).get("Env") or []
     return {name: value for name, _, value in (assignment.partition("=") for assignment in assignments)}
 

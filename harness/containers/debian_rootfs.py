@@ -125,7 +125,7 @@ def _fake_dpkg_status_entry(package: str) -> str:
 
 
 def _run_apt(apt_options: Sequence[str], arguments: Sequence[str], cwd: Path) -> str:
-    """Runs apt-get and returns its standard output. Raises `ClusterError`."""
+    """Runs apt-get and returns its standard output. Raises `ClusterError` if apt-get fails."""
     command = ["apt-get"]
     for option in apt_options:
         command += ["-o", option]

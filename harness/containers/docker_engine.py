@@ -62,7 +62,10 @@ class DockerNetwork(msgspec.Struct, frozen=True):
 
 
 def connect_to_engine() -> Engine:
-    """Connects to DOCKER_HOST, or else to the default socket of Docker or Podman. Raises `ClusterError`."""
+    """Connects to DOCKER_HOST, or else to the default socket of Docker or Podman.
+
+    Raises `ClusterError` if the engine is unreachable.
+    """
     try:
         engine = DockerClient.from_env(timeout=API_TIMEOUT_SECONDS, environment=_environment_with_podman_fallback())
     except DockerException as error:
@@ -188,7 +191,10 @@ def remove_network(engine: Engine, network_id: str) -> None:
 
 
 def create_network(engine: Engine, run: str) -> DockerNetwork:
-    """Creates a bridge network on a free /24 of `SUBNET_POOL`. Raises `ClusterError`."""
+    """Creates a bridge network on a free /24 of `SUBNET_POOL`.
+
+    Raises `ClusterError` if no subnet is free or the engine refuses.
+    """
     name = f"{NAME_PREFIX}{run}"
     interface = f"{BRIDGE_NAME_PREFIX}{run}"[: IFNAMSIZ - 1]
     routed_subnets = _read_routed_subnets()

@@ -91,7 +91,10 @@ def package_image_tag(repository: str, packages: Sequence[str]) -> str:
 def ensure_package_image(
     engine: Engine, repository: str, packages: Sequence[str], report_progress: ProgressReporter
 ) -> str:
-    """Builds an image from Debian packages unless the engine has it, and returns its tag. Raises `ClusterError`."""
+    """Builds an image from Debian packages unless the engine has it, and returns its tag.
+
+    Raises `ClusterError` if the image cannot be built for this engine.
+    """
     tag = package_image_tag(repository, packages)
     if has_image(engine, tag):
         return tag
@@ -120,7 +123,10 @@ def ensure_package_image(
 
 
 def import_rootfs_as_image(engine: Engine, tar_path: Path, tag: str, dockerfile_lines: Sequence[str]) -> None:
-    """Creates an image from a tar archive, as `docker import --change` does. Raises `ClusterError`."""
+    """Creates an image from a tar archive, as `docker import --change` does.
+
+    Raises `ClusterError` if the engine rejects the archive.
+    """
     repository, _, version = tag.partition(":")
     try:
         with tar_path.open("rb") as file:

@@ -50,9 +50,11 @@ def portable_python_command(folder: str, main_module: ModuleType) -> tuple[str, 
 
 
 def copy_host_python_for_containers(modules: Sequence[ModuleType]) -> Path:
-    """Returns a cached folder with a minimal copy of Python that can import `modules`. Raises `ClusterError`.
+    """Returns a cached folder with a minimal copy of Python that can import `modules`.
 
     These modules may import only each other and the standard library.
+
+    Raises `ClusterError` if the copy fails.
     """
     digest = hashlib.sha256(f"{Path(sys.executable).resolve()} {sys.version}".encode())
     for source in (Path(__file__), PROBE_SCRIPT, *map(_source_of_module, modules)):

@@ -59,7 +59,10 @@ class ImageRequest(msgspec.Struct, frozen=True):
 
 
 def ensure_store_image(request: ImageRequest, report_progress: ProgressReporter, engine: Engine) -> Image:
-    """Returns the image for a store's nodes, and builds it if the engine does not have it. Raises `ClusterError`."""
+    """Returns the image for a store's nodes, and builds it if the engine does not have it.
+
+    Raises `ClusterError` if the image is missing and cannot be built.
+    """
     if request.image:
         return Image(resolve_image_id(engine, request.image), request.image)
     if request.dockerfile:

@@ -17,7 +17,7 @@ from splitbrain.harness.driver.worker import Worker, build_request, classify_com
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.reports.visualiser_steps import ClusterStateTracker, VisualiserEvent, VisualiserStep
 from splitbrain.harness.sim.cluster import SimulatedCluster
-from splitbrain.harness.sim.cluster_factory import resolve_build
+from splitbrain.harness.sim.cluster_factory import look_up_node_build_by_name
 from splitbrain.harness.sim.env.environment_parameters import Conditions, NetworkConditions
 from splitbrain.harness.sim.env.host import StepObserver
 from splitbrain.harness.util.units import MILLISECOND, NEVER_NS, SECOND
@@ -67,7 +67,7 @@ class Game:
             workers=worker_count,
             seed=seed,
             conditions=SLOW_NETWORK,
-            build=resolve_build(build),
+            build=look_up_node_build_by_name(build),
             observer=StepObserver(),
         )
         self._workers = [Worker(number, worker_count) for number in range(worker_count)]

@@ -44,7 +44,7 @@ class DurableFile:
     """Keeps a copy of one file as of its last sync. The copy does not exist before the file's first sync."""
 
     def __init__(self, path: str | Path, copies_folder: Path) -> None:
-        """Opens the file. Raises `OSError`."""
+        """Opens the file. Raises `OSError` if the file cannot be opened."""
         # The file stays open, so that the file system cannot reuse its inode number if the store removes the file.
         self.fd = os.open(path, os.O_RDONLY)
         self.inode = inode_from_stat_result(os.fstat(self.fd))
@@ -56,9 +56,11 @@ class DurableFile:
         self._next_copy_time = -math.inf
 
     def record_sync(self, *, copy_now: bool) -> None:
-        """Records a sync by copying the file. Raises `OSError`.
+        """Records a sync by copying the file.
 
         If the file is synced very often, the copy is postponed unless `copy_now` is true.
+
+        Raises `OSError` if the copy fails.
         """
         # The flag is set before copying, so that a failed copy is retried before the next power cut.
         self.has_deferred_sync = True
@@ -78,7 +80,10 @@ class DurableFile:
         return True
 
     def update_copy(self) -> None:
-        """Saves a copy of the file, so that its current content survives a simulated power cut. Raises `OSError`."""
+        """Saves a copy of the file, so that its current content survives a simulated power cut.
+
+        Raises `OSError` if the copy fails.
+        """
         start_time = time.monotonic()
         copy_sparse_file(self.fd, self.copy_path)
         self.has_deferred_sync = False

@@ -159,9 +159,11 @@ class DurableState:
             self._sync_count += 1
 
     def record_sync_write(self, path: str | Path, start_offset: int = 0, end_offset: int = 0) -> None:
-        """Records a synchronous write, which makes a byte range of the file durable. Raises `FileNotFoundError`.
+        """Records a synchronous write, which makes a byte range of the file durable.
 
         If no range is given, all future writes to the file are treated as synchronous.
+
+        Raises `FileNotFoundError` if the file no longer exists.
         """
         status = Path(path).stat()
         if not stat.S_ISREG(status.st_mode):

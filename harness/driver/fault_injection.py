@@ -15,7 +15,7 @@ from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.catalog import NODE_KILLING_TYPES, parse_fault_type_from_name
 from splitbrain.harness.faults.schedule import generate_extra_fault, update_fault_parameters
-from splitbrain.harness.faults.schedule_targeted_faults import choose_schedule_policy
+from splitbrain.harness.faults.schedule_targeted_faults import build_scheduling_rules_for_fault_type
 from splitbrain.harness.faults.triggers import EndFault, FaultScheduler, MissedFault, SchedulerAction, StartFault
 
 
@@ -48,7 +48,7 @@ def end_or_cancel_remaining_faults(loop: LoopState) -> None:
         _apply_scheduler_action(loop, action, loop.elapsed_ns())
 
 
-def schedule_fault_to_extend_run(loop: LoopState, name: str) -> None:
+def start_extra_fault_in_extended_run(loop: LoopState, name: str) -> None:
     """Starts one more fault now, in a run that has been extended because it has tested too little.
 
     `name` is either a fault type such as `kill`, or a type with a role such as `kill:cache`. For a plain type, the
@@ -59,7 +59,9 @@ def schedule_fault_to_extend_run(loop: LoopState, name: str) -> None:
     log, plan, now_ns = loop.log, loop.plan, loop.elapsed_ns()
     fault_type = parse_fault_type_from_name(name)
     number = sum(fault.family == fault_type for fault in log.schedule) + 1
-    policy = choose_schedule_policy(fault_type, plan.faults if name == fault_type else [name], plan.topology)
+    policy = build_scheduling_rules_for_fault_type(
+        fault_type, plan.faults if name == fault_type else [name], plan.topology
+    )
     fault = generate_extra_fault(plan.seed, fault_type, policy, number, plan.node_ids, now_ns, log.time_scale)
     if isinstance(fault.until, int) and now_ns + fault.until < 2 * loop.latest_end_ns:
         fault = msgspec.structs.replace(fault, until=min(fault.until, loop.latest_end_ns))

@@ -26,7 +26,7 @@ from splitbrain.harness.driver.fault_injection import (
     end_or_cancel_remaining_faults,
     list_active_faults,
     run_due_fault_actions,
-    schedule_fault_to_extend_run,
+    start_extra_fault_in_extended_run,
 )
 from splitbrain.harness.driver.loop_state import RETRY_INTERVAL_NS, LoopState
 from splitbrain.harness.driver.poll_cluster_events import poll_cluster
@@ -124,7 +124,7 @@ def extend_run_until_pass_criteria_met(loop: LoopState) -> None:
         if loop.elapsed_ns() >= loop.latest_end_ns or loop.should_stop_load():
             break
         if unmet and not loop.unrecovered_faults and has_live_leader(log):
-            schedule_fault_to_extend_run(loop, next(iter(unmet.values())))
+            start_extra_fault_in_extended_run(loop, next(iter(unmet.values())))
         run_load(loop, min(loop.elapsed_ns() + check_interval_ns, loop.latest_end_ns))
         log.faults_end_ns = loop.elapsed_ns()
         log.extended_ns = log.faults_end_ns - loop.plan.end_ns

@@ -47,8 +47,8 @@ from splitbrain.harness.run_dir import relative_to_cwd
 from splitbrain.harness.runner.run import run_scenario
 from splitbrain.harness.runner.run_result import RunResult, make_run_result, result_from_analysis
 from splitbrain.harness.runner.simulate_git_revision import (
-    get_json_output_at_revision,
     is_build_from_other_git_revision,
+    run_json_command_with_git_revision,
 )
 from splitbrain.harness.search.allowed_faults import uses_search_history
 from splitbrain.harness.sim.run import simulate
@@ -127,7 +127,7 @@ def replay_in_simulator(
     scenario = _configure_replay(original, "sim", results_folder, build)
     command = _format_replay_command(source, results_folder, build=build)
     if is_build_from_other_git_revision(scenario.plan.build):
-        output = get_json_output_at_revision(scenario.plan.build, shlex.split(command)[1:])
+        output = run_json_command_with_git_revision(scenario.plan.build, shlex.split(command)[1:])
         output.pop("nondeterministic")
         return msgspec.convert(output, SimulatedReplay)
     result = run_scenario(scenario, progress, argv, command)
@@ -155,7 +155,7 @@ def replay_with_varied_timing(
     command = _format_replay_command(source, results_folder, build=build)
     if is_build_from_other_git_revision(scenario.plan.build):
         arguments = [*shlex.split(command)[1:], "--times", str(times), "--world", str(first_salt)]
-        output = get_json_output_at_revision(scenario.plan.build, arguments, quiet=True)
+        output = run_json_command_with_git_revision(scenario.plan.build, arguments, quiet=True)
         return msgspec.convert(output, ReplayStatistics)
     results = []
     for salt in range(first_salt, first_salt + times):

@@ -11,7 +11,7 @@ import msgspec
 from splitbrain.harness.adapters.catalog import BUILTIN, prepare_adapter
 from splitbrain.harness.adapters.randomized_settings import extract_option_names
 from splitbrain.harness.cluster import Fault
-from splitbrain.harness.config.adapt_plan_to_store import fit_plan_to_roles
+from splitbrain.harness.config.adapt_plan_to_store import apply_adapter_node_roles_to_plan
 from splitbrain.harness.config.node_counts import MAX_NODES, map_roles_to_counts
 from splitbrain.harness.config.parse_fault_from_name import build_fault_from_name
 from splitbrain.harness.config.plan import Plan, parse_cluster_type
@@ -110,7 +110,7 @@ def _add_roles_of_adapter(plan: Plan) -> Plan:
     print_message = make_progress_reporter().print_message
     role_counts = map_roles_to_counts(plan.role_counts)
     adapter = prepare_adapter(plan.system, plan.build, settings, print_message, plan.options, role_counts=role_counts)
-    return fit_plan_to_roles(plan, adapter.capabilities)
+    return apply_adapter_node_roles_to_plan(plan, adapter.capabilities)
 
 
 def _build_fault(entry: Fault | NamedFaultEntry, number: int, plan: Plan, path: str) -> Fault:

@@ -368,7 +368,7 @@ def _limit_fault_duration(max_duration_ns: int, fault: Fault) -> Fault:
 # --- Simplifying times and timeouts ---
 
 
-def propose_edits_to_round_times(scenario: Scenario) -> list[list[ScenarioEdit]]:
+def propose_rounding_of_times(scenario: Scenario) -> list[list[ScenarioEdit]]:
     """Returns edits that make the times of operations and faults round numbers.
 
     There is one list of edits for each precision, starting with the coarsest.

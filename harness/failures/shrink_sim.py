@@ -215,7 +215,10 @@ class _SimulationPool:
         self._executor.shutdown(wait=True, cancel_futures=True)
 
     def await_result(self, future: Future[Result], status: str) -> Result:
-        """Waits for a task, and shows `status` in the progress display meanwhile. Raises `ShrinkBudgetExceeded`."""
+        """Waits for a task, and shows `status` in the progress display meanwhile.
+
+        Raises `ShrinkBudgetExceeded` if the time for shrinking runs out first.
+        """
         while True:
             now = time.monotonic()
             self._progress.update_progress(now - self._start_time, self._deadline - self._start_time, status)
@@ -307,7 +310,7 @@ class _SimulatedShrinker:
                 shrink_passes.generate_scenarios_with_event_trigger(self.best, fault, events)
             )
         self._apply_acceptable_edits(shrink_passes.propose_edits_to_reset_timeouts(self.best))
-        for edits in shrink_passes.propose_edits_to_round_times(self.best):
+        for edits in shrink_passes.propose_rounding_of_times(self.best):
             self._apply_acceptable_edits(edits)
 
     # --- Search strategies ---

@@ -26,7 +26,7 @@ from splitbrain.harness.faults.damage_node_files import (
     DEFAULT_PLACE,
     await_start_or_exit,
     damage_node_files,
-    mark_files_durable,
+    record_node_files_as_synced,
 )
 from splitbrain.harness.faults.fault_lifecycle import Evidence, FaultLifecycle, wait_until_nodes_serve_again
 from splitbrain.harness.faults.fault_type import (
@@ -52,9 +52,10 @@ MAX_SEED = 2**31
 
 
 def can_damage_any_file(fault: Fault) -> bool:
-    """Returns whether a file corruption fault may choose among all of the node's files.
+    """Returns whether a file corruption fault may hit any of the node's files, instead of only the largest one.
 
-    Bit flips in older schedules may not. They lack the parameter `file`, and always hit the largest file.
+    Schedules that earlier releases saved contain bit flips without the parameter `file`. To replay as they ran, these
+    always hit the largest file.
     """
     return "file" in fault.parameters or fault.kind in REAL_ONLY_KINDS
 
@@ -74,7 +75,7 @@ def _flip_bit_in_largest_file(lifecycle: FaultLifecycle, ctx: FaultContext, node
         if bit_flip:
             await_start_or_exit(lifecycle, node)
             bit_flip.undo()
-            mark_files_durable(ctx, node.name)
+            record_node_files_as_synced(ctx, node.name)
             # The damage may have made the node exit. This call marks it as down, which lets `start` below restart it.
             node.claim_unexpected_exit()
         node.forbid_exit(lifecycle.fault.id)
@@ -90,7 +91,7 @@ def _flip_bit_in_largest_file(lifecycle: FaultLifecycle, ctx: FaultContext, node
         else:
             node.allow_exit(lifecycle.fault.id)
             bit_flip.apply()
-            mark_files_durable(ctx, node.name)
+            record_node_files_as_synced(ctx, node.name)
             lifecycle.report_phase(FaultPhase.INSTALLED, mechanism="SIGKILL, then a flipped bit in the node's data")
             lifecycle.report_phase(FaultPhase.TOOK_EFFECT, file=bit_flip.path.name, byte=bit_flip.offset)
             node.start()

@@ -62,7 +62,9 @@ Result = TypeVar("Result")
 def call_on_each_process_clock(node: ClusterNode, operation: Callable[[ProcessClocks], Result]) -> dict[int, Result]:
     """Reads or changes a node's clocks by calling `operation` on each of its processes, while the node is suspended.
 
-    Returns the results by process id, or an empty mapping if the node is not serving. Raises `HostError`.
+    Returns the results by process id, or an empty mapping if the node is not serving.
+
+    Raises `HostError` if a clock cannot be accessed.
     """
     results: dict[int, Result] = {}
     for attempt in range(1, MAX_PATCH_RETRIES + 2):

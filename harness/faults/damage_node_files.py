@@ -193,7 +193,7 @@ class _DamageScript:
             node.record_data_loss()
         damage.apply()
         self._damage = damage
-        mark_files_durable(self._ctx, node.name)
+        record_node_files_as_synced(self._ctx, node.name)
         node.file_repairs.append(partial(self._undo_damage, damage))
 
         file_name = str(damage.path.relative_to(self._data_folder))
@@ -217,7 +217,7 @@ class _DamageScript:
     def _undo_damage(self, damage: FileDamage) -> bool:
         is_undone = damage.undo()
         if is_undone:
-            mark_files_durable(self._ctx, self._node.name)
+            record_node_files_as_synced(self._ctx, self._node.name)
         return is_undone
 
     def _repair_and_start_node(self) -> None:
@@ -264,7 +264,7 @@ class _DamageScript:
         assert self._backup is not None
         self._node.record_data_loss()
         self._backup.restore()
-        mark_files_durable(self._ctx, self._node.name)
+        record_node_files_as_synced(self._ctx, self._node.name)
         return True
 
 
@@ -276,7 +276,7 @@ def await_start_or_exit(lifecycle: FaultLifecycle, node: ClusterNode) -> None:
         lifecycle.sleep_ns(START_POLL_INTERVAL_NS)
 
 
-def mark_files_durable(ctx: FaultContext, node: str) -> None:
+def record_node_files_as_synced(ctx: FaultContext, node: str) -> None:
     """Makes a change to a node's files durable, so that a later power cut does not undo it."""
     if ctx.optional_disks is not None:
         # This call fails on a machine that cannot track syncs. That is harmless, because such a machine cannot simulate

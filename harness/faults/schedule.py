@@ -30,8 +30,8 @@ from splitbrain.harness.faults.catalog import (
     parse_fault_type_from_name,
 )
 from splitbrain.harness.faults.fault_type import SchedulePolicy, shuffled_copy
-from splitbrain.harness.faults.schedule_for_roles import generate_alternating_faults
-from splitbrain.harness.faults.schedule_targeted_faults import choose_schedule_policy
+from splitbrain.harness.faults.schedule_for_roles import generate_round_robin_fault_schedule
+from splitbrain.harness.faults.schedule_targeted_faults import build_scheduling_rules_for_fault_type
 from splitbrain.harness.topology import Topology
 from splitbrain.harness.util.units import SECOND
 
@@ -119,8 +119,8 @@ def generate_schedule(
     fault_types = [name for name in SCHEDULABLE_TYPES if name in named_types]
     fault_types += sorted(named_types.difference(SCHEDULABLE_TYPES))  # The remaining types are custom faults.
     if len(topology.roles) > 1:
-        policies = {name: choose_schedule_policy(name, fault_names, topology) for name in fault_types}
-        return generate_alternating_faults(seed, policies, topology.node_ids, start_ns, end_ns)
+        policies = {name: build_scheduling_rules_for_fault_type(name, fault_names, topology) for name in fault_types}
+        return generate_round_robin_fault_schedule(seed, policies, topology.node_ids, start_ns, end_ns)
     faults: list[Fault] = []
     for fault_type in fault_types:
         outages: list[Fault] = []
@@ -225,7 +225,7 @@ def _generate_timeline(
     those, because a node that is down cannot be killed.
     """
     rng = Random(f"{settings.seed}/nemesis/{fault_type}")  # noqa: S311 - not used for security
-    policy = choose_schedule_policy(fault_type, settings.fault_names, settings.topology)
+    policy = build_scheduling_rules_for_fault_type(fault_type, settings.fault_names, settings.topology)
     timing = policy.timing
     if settings.on_real_nodes and timing.gap_seconds_on_real_nodes:
         timing = msgspec.structs.replace(timing, gap_seconds=timing.gap_seconds_on_real_nodes)

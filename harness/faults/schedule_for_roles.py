@@ -24,7 +24,7 @@ GAP_SECONDS = (0.5, 1.3)
 OVERLAP_PROBABILITY = 0.25
 
 
-def generate_alternating_faults(
+def generate_round_robin_fault_schedule(
     seed: int, policies: Mapping[str, SchedulePolicy], node_ids: Sequence[str], start_ns: int, end_ns: int
 ) -> tuple[Fault, ...]:
     """Returns faults between `start_ns` and `end_ns`, sorted by their start. `policies` is keyed by fault type."""

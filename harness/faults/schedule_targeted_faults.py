@@ -134,7 +134,9 @@ def make_targeted_fault_schedule_policy(
     return AimedPolicy(**fields, topology=topology, variants_by_aim=tuple(map(tuple, groups)))
 
 
-def choose_schedule_policy(fault_type: str, fault_names: Sequence[str], topology: Topology) -> SchedulePolicy:
+def build_scheduling_rules_for_fault_type(
+    fault_type: str, fault_names: Sequence[str], topology: Topology
+) -> SchedulePolicy:
     """Returns the rules for scheduling one fault type, according to what the user has requested in `--faults`.
 
     Raises `UsageError` if a requested fault is not possible in this cluster.

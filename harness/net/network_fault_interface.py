@@ -145,8 +145,10 @@ class ProcessStarter(Protocol):
         folder: Path,
         streams: tuple[int, int, int],
     ) -> ProcessHandle:
-        """Starts a program at an IP address, with `folder` as its working directory. Raises `HostError`.
+        """Starts a program at an IP address, with `folder` as its working directory.
 
         `streams` holds the file descriptors for its standard input, output and error.
+
+        Raises `HostError` if the program cannot be started.
         """
         ...

@@ -66,7 +66,7 @@ class PartitionTracker:
         return pairs
 
     def install_partition(self, pairs: Sequence[AddressPair]) -> None:
-        """Blocks address pairs on behalf of one fault. Raises `HostError`."""
+        """Blocks address pairs on behalf of one fault. Raises `HostError` if the network cannot be changed."""
         with self._lock:
             new_pairs = [pair for pair in pairs if not self._fault_counts[pair]]
             try:
@@ -114,7 +114,10 @@ class PartitionTracker:
         return None
 
     def check_delay_support(self) -> str | None:
-        """Briefly delays one link. Returns None if that works, and otherwise an error message. Raises `HostError`."""
+        """Briefly delays one link. Returns None if that works, and otherwise an error message.
+
+        Raises `HostError` if the network cannot be changed.
+        """
         if not self.probeable_pairs:
             return "no probe passes between any two nodes"
         pair = min(self.probeable_pairs)

@@ -202,7 +202,7 @@ class ClusterNode:
             return True
 
     def start(self) -> None:
-        """Starts or restarts the node, unless it is running. Raises `ClusterError`."""
+        """Starts or restarts the node, unless it is running. Raises `ClusterError` if the node cannot be started."""
         with self._lock:
             if self._is_closing:
                 raise ClusterError(f"{self.name} is not started: the cluster is being closed")

@@ -43,9 +43,11 @@ class LogError(msgspec.Struct, frozen=True):
 
 
 def scan_log(path: Path, start: int, end: int, extra_patterns: Sequence[str] = ()) -> Iterator[LogError]:
-    """Yields the errors between two byte offsets of a file, in order. Raises `OSError`.
+    """Yields the errors between two byte offsets of a file, in order.
 
     `extra_patterns` are regular expressions for single lines, in addition to the defaults.
+
+    Raises `OSError` if the file cannot be read.
     """
     if start >= end:
         return

@@ -39,7 +39,10 @@ def read_account_file(path: str, field_count: int) -> list[list[str]]:
 
 
 def find_account(run_as: str, users: list[list[str]], groups: list[list[str]]) -> setuid.Account:
-    """Looks up USER or USER:GROUP, each a name or a number, as `docker run --user` does. Raises `LookupError`."""
+    """Looks up USER or USER:GROUP, each a name or a number, as `docker run --user` does.
+
+    Raises `LookupError` if the image has no such user or group.
+    """
     user, _, group = run_as.partition(":")
     entry = next((entry for entry in users if user in {entry[0], entry[2]}), None)
     if entry:

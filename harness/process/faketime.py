@@ -120,7 +120,10 @@ class ProcessClocks:
     """Controls the clocks of one process. The process must stay paused (SIGSTOP) while this object is in use."""
 
     def __init__(self, pid: int) -> None:
-        """Patches the vDSO of the process, unless it is patched already. Raises `HostError`."""
+        """Patches the vDSO of the process, unless it is patched already.
+
+        Raises `HostError` if the process cannot be patched.
+        """
         if platform.machine() != "x86_64":
             raise HostError(f"Splitbrain cannot change clocks on {platform.machine()} processors")
         self._pid = pid
@@ -236,18 +239,23 @@ class ProcessClocks:
         return self.read_skew(clock_id).fake_time_ns(now_ns) - now_ns
 
     def skew_clock(self, clock_id: int, rate_ppm: int = 0, jump_ns: int = 0) -> None:
-        """Makes a clock jump, and then run `rate_ppm` faster than the true time. Raises `ClockBusyError`."""
+        """Makes a clock jump, and then run `rate_ppm` faster than the true time.
+
+        Raises `ClockBusyError` if the process is reading a clock or has exited.
+        """
         self._require_no_clock_readers()
         now_ns = time.clock_gettime_ns(clock_id)
         fake_now_ns = self.read_skew(clock_id).fake_time_ns(now_ns) + jump_ns
         self._write_skew(clock_id, ClockSkew(now_ns, fake_now_ns, TRUE_RATE + TRUE_RATE * rate_ppm // 1_000_000))
 
     def reset_clocks(self) -> int:
-        """Removes the skew from the realtime and monotonic clocks. Raises `ClockBusyError`.
+        """Removes the skew from the realtime and monotonic clocks.
 
         A monotonic clock must never go back. If it is ahead, it is frozen instead, and this method returns the
         nanoseconds until the real time catches up. Call the method again after that time. A result of 0 means that the
         reset is complete.
+
+        Raises `ClockBusyError` if the process is reading a clock or has exited.
         """
         # Normally, the clock is changed only while no thread is reading it. That may hardly ever happen if the fake
         # clock is behind. The kernel then sees the process's deadlines as already past, so threads wake up at once and

@@ -44,7 +44,10 @@ class ForkServer:
             )
 
     def call_method(self, method: str, argument: str | int, fds: Sequence[int] = ()) -> int:
-        """Calls a method of the fork server, and passes it file descriptors. Raises `HostError`."""
+        """Calls a method of the fork server, and passes it file descriptors.
+
+        Raises `HostError` if the method fails or the server does not respond.
+        """
         with self._lock:
             try:
                 socket.send_fds(self._socket, [msgspec.msgpack.encode(RpcCall(1, method, [argument]))], fds)

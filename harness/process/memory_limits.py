@@ -38,7 +38,9 @@ def _read_statm_bytes(pid: int, field_index: int) -> int:
 def get_or_set_memory_limits(pid: int, new_limits: MemoryLimits | None = None) -> MemoryLimits:
     """Returns the address space limits of a process, and replaces them with `new_limits` if those are given.
 
-    A lower limit does not take away memory that the process has already. Raises `HostError`.
+    A lower limit does not take away memory that the process has already.
+
+    Raises `HostError` if the kernel refuses.
     """
     try:
         if new_limits is None:

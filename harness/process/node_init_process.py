@@ -65,7 +65,10 @@ def read_original_env_vars() -> dict[str, str]:
 
 
 def exec_with_original_env_vars(command: Sequence[str]) -> None:
-    """Executes a command with the environment that this process was started with. Raises `OSError`."""
+    """Executes a command with the environment that this process was started with.
+
+    Raises `OSError` if the command cannot be executed.
+    """
     os.execvpe(command[0], list(command), read_original_env_vars())  # noqa: S606 - No shell must be involved.
 
 

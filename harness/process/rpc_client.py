@@ -50,7 +50,10 @@ class RpcClient:
         _, self.startup_reply = self.expect_reply()
 
     def expect_reply(self) -> tuple[int, Future[Any]]:
-        """Allocates a call id, and returns it with the future that will hold the reply. Raises `HostError`."""
+        """Allocates a call id, and returns it with the future that will hold the reply.
+
+        Raises `HostError` if the daemon has exited.
+        """
         future: Future[Any] = Future()
         with self._lock:
             if self._exit_message is not None:
@@ -60,9 +63,11 @@ class RpcClient:
         return call_id, future
 
     def call_method(self, method: str, *arguments: Any, extra_seconds: float = 0.0, fds: Sequence[int] = ()) -> Any:
-        """Calls a method of the daemon and returns its result. Raises `HostError`.
+        """Calls a method of the daemon and returns its result.
 
         `extra_seconds` is the time that the method itself may take. It is added to the timeout.
+
+        Raises `HostError` if the method fails or the daemon is unreachable.
         """
         call_id, future = self.expect_reply()
         call = RpcCall(call_id, method, list(arguments))

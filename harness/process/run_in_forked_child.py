@@ -39,7 +39,7 @@ MainFunction = Callable[[], int | None]
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
-def find_python_main_for_command(command: Sequence[bytes]) -> MainFunction | None:
+def find_in_process_entry_point(command: Sequence[bytes]) -> MainFunction | None:
     """If the command runs one of Splitbrain's own Python programs, returns a function that does the same work.
 
     Calling that function in a forked child is faster than starting a new Python. Returns None for other commands.
@@ -74,7 +74,7 @@ def _exec_node_command(command: Sequence[str]) -> None:
 def enter_netns_and_chdir(netns_path: str, environment: Mapping[bytes, bytes], folder: bytes) -> None:
     """Moves a forked child to a network namespace and a folder, drops its capabilities and sets its environment.
 
-    Raises `OSError`.
+    Raises `OSError` if one of these steps fails.
     """
     enter_netns(netns_path)
     # Drop all capabilities, unless the process runs as root. This imitates execve(2), which a forked child skips.

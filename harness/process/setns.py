@@ -28,7 +28,7 @@ def check_libc_result(result: int) -> None:
 
 
 def enter_netns(netns_path: str) -> None:
-    """Moves the calling thread to a network namespace. Raises `OSError`."""
+    """Moves the calling thread to a network namespace. Raises `OSError` if the kernel refuses."""
     netns_fd = os.open(netns_path, os.O_RDONLY)
     try:
         check_libc_result(_libc.setns(netns_fd, CLONE_NEWNET))
@@ -53,7 +53,10 @@ def call_in_netns(netns_path: str, function: Callable[[], Result]) -> Result:
 
 
 def create_netns() -> int:
-    """Creates a network namespace, and returns a file descriptor that keeps it alive. Raises `OSError`."""
+    """Creates a network namespace, and returns a file descriptor that keeps it alive.
+
+    Raises `OSError` if the kernel refuses.
+    """
 
     def unshare_and_open_netns() -> int:
         check_libc_result(_libc.unshare(CLONE_NEWNET))

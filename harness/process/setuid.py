@@ -45,9 +45,11 @@ def chown_data_and_output_files(account: Account, data_folders: Sequence[str]) -
 
 
 def switch_user(account: Account, data_folders: Sequence[str], environment: MutableMapping[str, str]) -> None:
-    """Switches this process to another user, and makes that user the owner of the data folders. Raises `OSError`.
+    """Switches this process to another user, and makes that user the owner of the data folders.
 
     Also sets USER and LOGNAME in `environment`, and HOME if it was /root.
+
+    Raises `OSError` if the kernel refuses.
     """
     chown_data_and_output_files(account, data_folders)
     if environment.get("HOME") == "/root":

@@ -66,7 +66,10 @@ def import_history(
 
 
 def write_imported_report(folder: RunFolder, file: Path, verdict: Verdict, guarantee: str, command: str) -> Path:
-    """Writes the result files and the report for an imported history. Returns the report's path. Raises `OSError`."""
+    """Writes the result files and the report for an imported history. Returns the report's path.
+
+    Raises `OSError` if a file cannot be written.
+    """
     events = read_json_lines(folder.path / HISTORY_FILE)
     _normalize_timestamps(events)
     _write_history_file(folder, events)

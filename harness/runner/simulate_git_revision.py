@@ -51,11 +51,11 @@ def run_plan_with_git_revision(plan: Plan, command: str) -> RunResult:
     require_compatible_revision(plan.build)
     run_command = format_run_command(plan)
     _program, *arguments = shlex.split(run_command)
-    result = msgspec.convert(get_json_output_at_revision(plan.build, arguments), RunResult)
+    result = msgspec.convert(run_json_command_with_git_revision(plan.build, arguments), RunResult)
     return msgspec.structs.replace(result, command=command or run_command)
 
 
-def get_json_output_at_revision(build: str, arguments: Sequence[str], *, quiet: bool = False) -> Any:
+def run_json_command_with_git_revision(build: str, arguments: Sequence[str], *, quiet: bool = False) -> Any:
     """Runs a Splitbrain command with `--json` in a subprocess, and returns the decoded output.
 
     The subprocess uses the built-in store of the git revision that `build` names. Its progress messages go to standard

@@ -23,7 +23,7 @@ UNLIMITED_RATE_WARNING = (
 )
 
 
-def resolve_build(name: str) -> Build:
+def look_up_node_build_by_name(name: str) -> Build:
     """Returns the build with this name. Raises ClusterError for a git revision that this process has not loaded."""
     if name.startswith("bug:"):
         return BUGS[name.removeprefix("bug:")].build
@@ -70,12 +70,12 @@ def create_simulated_cluster(
         workers=plan.concurrency,
         seed=plan.seed,
         conditions=scenario.conditions,
-        build=resolve_build(plan.build),
+        build=look_up_node_build_by_name(plan.build),
         observer=observer,
         salt=scenario.salt,
         save_events=save_events,
         coverage=coverage,
-        other_build=resolve_build(plan.other_build) if plan.other_build else None,
+        other_build=look_up_node_build_by_name(plan.other_build) if plan.other_build else None,
     )
 
 

@@ -59,7 +59,7 @@ def _parse_rows(text: str, separator: str, max_rows: int | None = None) -> list[
 
 
 def load_csv(source: Source) -> History:
-    """Reads a history from CSV or a Markdown table. Raises `HistoryError`."""
+    """Reads a history from CSV or a Markdown table. Raises `HistoryError` if the table is not a valid history."""
     text = source.text()
     separator = detect_separator(text)
     if separator is None:

@@ -233,7 +233,10 @@ def read_history_from_table(rows: Sequence[TableRow], header_index: int, *, deci
 
 
 def read_objects_as_table(numbered_records: Iterable[tuple[int, Mapping[str, Any]]]) -> History:
-    """Reads JSON or EDN objects, each with its line number, as the rows of a table. Raises `HistoryError`."""
+    """Reads JSON or EDN objects, each with its line number, as the rows of a table.
+
+    Raises `HistoryError` if the rows are not a valid history.
+    """
     records = list(numbered_records)
     header = list(dict.fromkeys(chain.from_iterable(record for _, record in records)))
     rows = [TableRow(line, [record.get(name) for name in header]) for line, record in iter_with_budget_checks(records)]
@@ -326,9 +329,8 @@ class _TableReader:
             or not self._has_http_statuses(result)
         ):
             return False
-        # If the result column holds HTTP statuses, the values that reads returned must be in some other column. This
-        # table has no `value` column. So answer True only if it has a column with an unrecognized name, which might
-        # hold those values.
+        # A table must record somewhere what its reads returned. Without a `value` column, the result column is the only
+        # place for that, unless the table has another column whose name is not recognized.
         if value is None:
             codes = {status_code(row.cells[result.position]) for row in self._rows} - {None}
             has_unknown_column = not all(is_known_column_name(column.name) for column in self._extra_columns)
@@ -500,7 +502,10 @@ class _TableReader:
         return self._parse_column(role, parse_cell_value)
 
     def _parse_column(self, role: str, parse: Callable[[Any], _T]) -> Sequence[_T | None]:
-        """Parses each cell of a column. Empty cells and a missing column give None. Raises `HistoryError`."""
+        """Parses each cell of a column. Empty cells and a missing column give None.
+
+        Raises `HistoryError` if a cell cannot be parsed.
+        """
         column = self._columns.get(role)
         if column is None:
             return [None] * len(self._rows)
@@ -573,7 +578,10 @@ _TIME_PARSERS: dict[str, Callable[[Any], Timestamp | None]] = {
 
 
 def _validate_interval(row: TableRow, outcome: str, start: int | None, end: int | None) -> tuple[int, int | None]:
-    """Returns an operation's start and end. An indeterminate operation has no end. Raises `HistoryError`."""
+    """Returns an operation's start and end. An indeterminate operation has no end.
+
+    Raises `HistoryError` if a time is missing, or the end is before the start.
+    """
     if start is None:
         raise HistoryError("an operation without a start", row.number)
     if outcome == INFO:

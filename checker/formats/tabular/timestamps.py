@@ -245,7 +245,7 @@ def is_never_returned_sentinel(end_time: Any) -> bool:
 
 
 def parse_timestamp(cell: Any) -> Timestamp:
-    """Parses a number, a date with a time, or a time of day. Raises `CellError`."""
+    """Parses a number, a date with a time, or a time of day. Raises `CellError` if the text is none of these."""
     if isinstance(cell, datetime | date | time | timedelta):
         return _from_datetime_object(cell)
     text = unicodedata.normalize("NFKC", str(cell)).strip()
@@ -268,7 +268,7 @@ def parse_timestamp(cell: Any) -> Timestamp:
 
 
 def _parse_clock_time(text: str) -> Timestamp:
-    """Parses an ISO 8601 time with an optional date. Raises `ValueError`."""
+    """Parses an ISO 8601 time with an optional date. Raises `ValueError` if the text has another format."""
     match = _CLOCK_TIME.fullmatch(text)
     if match is None:
         raise ValueError(text)

@@ -35,7 +35,10 @@ _ODS_REPEATED = re.compile(rb"""-repeated\s*=\s*["'](\d{1,18})["']""")
 
 
 def read_sheets(data: bytes) -> dict[str, list[TableRow]]:
-    """Returns the rows that have content, by the name of their sheet. Raises `HistoryError`."""
+    """Returns the rows that have content, by the name of their sheet.
+
+    Raises `HistoryError` if the file is not a complete workbook.
+    """
     import python_calamine as calamine
 
     try:

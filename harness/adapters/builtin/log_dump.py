@@ -21,7 +21,9 @@ MAX_COMMAND_LENGTH = 100
 def write_log_dump(folder: Path, logs: Iterable[Log]) -> None:
     """Writes the entries of all nodes' Raft logs to one file, as lines of the form `[index, term, command]`.
 
-    An entry that several logs share is written once. Raises `OSError`.
+    An entry that several logs share is written once.
+
+    Raises `OSError` if the file cannot be written.
     """
     commands: dict[tuple[int, int], str] = {}
     for log in logs:

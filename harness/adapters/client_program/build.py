@@ -21,7 +21,10 @@ class ClientProgramError(Exception):
 
 
 def build_client_program(program: ClientProgram) -> None:
-    """Runs `make`, and verifies that the program exists. Raises `ClientProgramError`."""
+    """Runs `make`, and verifies that the program exists.
+
+    Raises `ClientProgramError` if the build fails or the program is missing.
+    """
     if not program.folder.is_dir():
         raise ClientProgramError(f"`folder` of the client program is {program.folder}, and there is no such folder")
     if program.make:

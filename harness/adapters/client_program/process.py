@@ -37,7 +37,10 @@ class ProgramProcess:
     """A running external client program. If the thread that launched the program exits, the kernel kills it."""
 
     def __init__(self, command: Sequence[str], folder: Path, log_path: Path) -> None:
-        """Starts the program, whose standard error is appended to `log_path`. Raises `OSError`."""
+        """Starts the program, whose standard error is appended to `log_path`.
+
+        Raises `OSError` if the program cannot be started.
+        """
         log_path.parent.mkdir(exist_ok=True)
         with log_path.open("ab") as log:
             self._log_offset = log.tell()
@@ -64,7 +67,11 @@ class ProgramProcess:
         self._unsent += line
 
     def receive_line(self, deadline: float) -> bytes:
-        """Returns the program's next line. Raises `TimeoutError`, `ProgramExitedError` or `ProtocolError`."""
+        """Returns the program's next line.
+
+        Raises `TimeoutError` if no line arrives in time, `ProgramExitedError` if the program has exited, and
+        `ProtocolError` if its output breaks the protocol.
+        """
         has_line = b"\n" in self._received
         while not has_line:
             # Once the deadline has passed, do not send the request any more. But still read a response that has already

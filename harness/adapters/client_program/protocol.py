@@ -115,7 +115,7 @@ def validate_handshake_line(line: bytes) -> None:
 
 
 def decode_response(line: bytes, request_id: int) -> Response:
-    """Returns the response to a request. Raises `ProtocolError`."""
+    """Returns the response to a request. Raises `ProtocolError` if the line is not a valid response to this request."""
     try:
         response = msgspec.json.decode(line, type=Response)
     except msgspec.ValidationError as error:

@@ -127,7 +127,7 @@ class Ovsdb(System):
         return next(iter(self.members(client, key)), None)
 
     def write(self, client: OvsdbConnection, key: str, value: str) -> None:
-        client.change({"op": "delete", **rows_with_key(key)}, insert_step(key, value))
+        client.change({"op": "delete", **rows_with_key(key)}, build_insert_operation(key, value))
 
     def delete(self, client: OvsdbConnection, key: str) -> None:
         client.change({"op": "delete", **rows_with_key(key)})
@@ -143,7 +143,7 @@ class Ovsdb(System):
             "rows": rows,
         }
         try:
-            client.change(precondition, {"op": "delete", **rows_with_key(key)}, insert_step(key, value))
+            client.change(precondition, {"op": "delete", **rows_with_key(key)}, build_insert_operation(key, value))
         except NotDone:
             return False
         return True
@@ -160,7 +160,7 @@ class Ovsdb(System):
         return (self.read(client, key) or "").split()
 
     def add(self, client: OvsdbConnection, key: str, element: str) -> None:
-        client.change(insert_step(key, element))
+        client.change(build_insert_operation(key, element))
 
     def members(self, client: OvsdbConnection, key: str) -> list[str]:
         """Returns the values that are stored under a key.
@@ -185,7 +185,7 @@ def rows_with_key(key: str) -> dict[str, object]:
     return {"table": "Pair", "where": [["key", "==", key]]}
 
 
-def insert_step(key: str, value: str) -> dict[str, object]:
+def build_insert_operation(key: str, value: str) -> dict[str, object]:
     """Returns the OVSDB operation that inserts a row with this key and value."""
     return {"op": "insert", "table": "Pair", "row": {"key": key, "value": value}}
 
@@ -193,4 +193,4 @@ def insert_step(key: str, value: str) -> dict[str, object]:
 # Subclasses that were written for earlier releases may import these names.
 Client = OvsdbConnection
 of = rows_with_key
-pair = insert_step
+pair = build_insert_operation

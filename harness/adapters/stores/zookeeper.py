@@ -94,10 +94,12 @@ def read_status(node: Node) -> dict[str, str]:
 
 
 def await_quorum(node: Node, deadline: float) -> None:
-    """Waits until a ZooKeeper server has joined a quorum and accepts sessions. Raises `TimeoutError`.
+    """Waits until a ZooKeeper server has joined a quorum and accepts sessions.
 
     Only one client at a time polls the server's status. If all clients kept trying to open sessions, they would slow
     down the server's start.
+
+    Raises `TimeoutError` if that takes too long.
     """
     lock = PROBE_LOCKS[node.address]
     if lock.acquire(timeout=node.seconds):

@@ -46,7 +46,10 @@ FUTURE_POLL_INTERVAL_SECONDS = 0.02
 
 
 def install_and_import(module: str, log_message: LogMessage, requirements: Sequence[str] = DASK_REQUIREMENTS) -> Any:
-    """Imports an optional module, and installs its requirements on first use. Raises `UsageError`."""
+    """Imports an optional module, and installs its requirements on first use.
+
+    Raises `UsageError` if the installation fails.
+    """
     folder = install_libraries(list(requirements), "this", log_message)
     # The folder is appended to the end of the import path, so that Splitbrain's pinned packages take priority.
     if folder not in sys.path:

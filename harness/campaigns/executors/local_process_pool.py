@@ -59,7 +59,10 @@ class WorkerPool(Protocol):
         """Starts the job without waiting for its result."""
 
     def poll_results(self) -> list[JobResult]:
-        """Returns the results since the last call, and waits briefly if there are none. Raises `ResultsWriteError`."""
+        """Returns the results since the last call, and waits briefly if there are none.
+
+        Raises `ResultsWriteError` if a run could not write its results.
+        """
 
     def cancel_unrunnable_jobs(self) -> list[Job]:
         """Cancels and returns the submitted jobs that no worker can start. This is called when the campaign ends."""

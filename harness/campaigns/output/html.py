@@ -17,7 +17,7 @@ from splitbrain.harness.campaigns.failure_groups import (
 from splitbrain.harness.campaigns.fault_coverage import build_role_tables_by_store, sum_fault_coverage_by_store
 from splitbrain.harness.campaigns.output.markdown import (
     describe_how_much_was_tested,
-    find_example_pages,
+    find_report_links_of_example_run,
     format_campaign_headline,
     format_configuration_table_rows,
 )
@@ -56,7 +56,7 @@ def render_campaign_page(report: CampaignReport, groups: Sequence[GroupSummary])
         format_rate=format_failure_rate,
         coverage=coverage,
         role_tables=build_role_tables_by_store(report.results),
-        find_example_pages=partial(find_example_pages, report),
+        find_report_links_of_example_run=partial(find_report_links_of_example_run, report),
         program=PROGRAM,
         shell_path=lambda path: shlex.quote(relative_to_cwd(path)),
     )

@@ -36,7 +36,7 @@ def render_markdown_summary(report: CampaignReport, groups: Sequence[GroupSummar
         role_tables=build_role_tables_by_store(report.results),
         groups=groups,
         format_rate=format_failure_rate,
-        pages={group.id: find_example_pages(report, group) for group in groups},
+        pages={group.id: find_report_links_of_example_run(report, group) for group in groups},
         disappeared=find_disappeared_failures(report, groups),
         outcomes=list(Outcome),
         cells=_merge_tallies_with_equal_columns(report),
@@ -48,7 +48,7 @@ def render_markdown_summary(report: CampaignReport, groups: Sequence[GroupSummar
     )
 
 
-def find_example_pages(report: CampaignReport, group: GroupSummary) -> dict[str, str]:
+def find_report_links_of_example_run(report: CampaignReport, group: GroupSummary) -> dict[str, str]:
     """Returns links to the HTML pages of a failure's example run, as a mapping from title to relative path."""
     if not group.run:
         return {}

@@ -14,7 +14,7 @@ from functools import partial
 
 from splitbrain.harness.disk.disk_fault_interface import TrapMode, TrapSpec
 from splitbrain.harness.faults.compound.fault_injection_interface import Injection
-from splitbrain.harness.faults.compound.run_on_real_nodes import get_real_cluster_controls
+from splitbrain.harness.faults.compound.run_on_real_nodes import get_real_node_controller
 from splitbrain.harness.faults.compound.scenario_scripting_api import (
     LEADER_POLL_SECONDS,
     START_TIMEOUT_SECONDS,
@@ -53,7 +53,7 @@ class SyncBlocker:
         self.node = node
         self.blocked_point: str | None = None
         self._script, self._trap = script, trap
-        self._disks = get_real_cluster_controls(script).ctx.disks
+        self._disks = get_real_node_controller(script).ctx.disks
         self._has_ever_blocked = False
         self._disks.arm_trap(node, trap)
         injection = Injection(
@@ -129,7 +129,7 @@ async def identify_log_fsync(script: Script) -> TrapSpec:
 
     It watches a few updates, and picks the sync that occurs most often. If it sees none, the rule blocks any sync.
     """
-    disks = get_real_cluster_controls(script).ctx.disks
+    disks = get_real_node_controller(script).ctx.disks
     counts: Counter[str] = Counter()
     try:
         for _ in range(LOG_SYNC_SAMPLE_COUNT):

@@ -26,7 +26,7 @@ from splitbrain.harness.faults.compound.compound_fault_definition import Compoun
 from splitbrain.harness.faults.compound.fault_injection_interface import Injection
 from splitbrain.harness.faults.compound.leader_election_scenarios import UPDATES_TO_EXPOSE_LOSS, isolate_each_new_leader
 from splitbrain.harness.faults.compound.restart_scenarios import cut_power_of_followers
-from splitbrain.harness.faults.compound.run_on_real_nodes import RealControls, get_real_cluster_controls
+from splitbrain.harness.faults.compound.run_on_real_nodes import RealControls, get_real_node_controller
 from splitbrain.harness.faults.compound.scenario_scripting_api import Script, ScriptAbortedError
 
 # A leader that is cut off gets just under one election timeout to append entries that it can never commit. The value is
@@ -226,9 +226,7 @@ async def fail_all_disks_then_cut_power(script: Script) -> None:
     """
     script.controls.prepare_power_cut(script.nodes)
     await script.wait_for_updates()
-    injection = fail_syncs(
-        get_real_cluster_controls(script), script.nodes, script.rng.choice((errno.EIO, errno.ENOSPC))
-    )
+    injection = fail_syncs(get_real_node_controller(script), script.nodes, script.rng.choice((errno.EIO, errno.ENOSPC)))
     failure = script.track_injection(
         injection, "made the syncs of all nodes fail", "cut the power of all nodes and started them"
     )

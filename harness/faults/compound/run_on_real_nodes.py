@@ -186,7 +186,7 @@ class RealControls:
         return Injection("clock", undo, verify_clock_is_behind)
 
 
-def get_real_cluster_controls(script: Script) -> RealControls:
+def get_real_node_controller(script: Script) -> RealControls:
     """Returns the object that controls the real nodes, for faults that need features such as blocking an fsync.
 
     This fails in the simulator. So a `CompoundFault` that uses it must also provide a `simulated_run`.

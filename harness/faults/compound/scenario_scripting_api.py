@@ -198,9 +198,11 @@ class Script:
         return max(claimants, key=terms.__getitem__, default=None)
 
     async def wait_for_leader(self, among: Sequence[str] | None = None) -> str:
-        """Returns the leader as soon as one of these nodes claims to be it. Raises `NoLeaderError`.
+        """Returns the leader as soon as one of these nodes claims to be it.
 
         In a store without leaders, returns the first of the nodes once an update has been acknowledged.
+
+        Raises `NoLeaderError` if no leader appears in time.
         """
         if not self.controls.has_leader:
             await self.wait_for_updates(1)
@@ -271,9 +273,9 @@ class Script:
                 stack.callback(partial(self.undo, active))
 
     def _verify_injection(self, injection: Injection) -> None:
-        """Checks whether a fault has taken effect, and records the result in `verified`.
+        """Checks whether an injected fault has taken effect, and stores the answer in `self.verified`.
 
-        Checking takes time, so it is skipped if a fault of the same kind, such as another kill, has already worked.
+        The check takes time, so it is made only until one fault of each kind, such as one kill, is known to work.
         """
         if not self.verified.get(injection.mechanism) and (is_effective := injection.verify()) is not None:
             self.verified[injection.mechanism] = is_effective

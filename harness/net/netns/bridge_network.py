@@ -39,7 +39,10 @@ from splitbrain.harness.util.errors import HostError
 
 
 def create_partition_table(name: str) -> AddressPairTable:
-    """Creates an nftables table that drops all packets between the address pairs added to it. Raises `HostError`."""
+    """Creates an nftables table that drops all packets between the address pairs added to it.
+
+    Raises `HostError` if the kernel rejects the table.
+    """
     return AddressPairTable("bridge", name, "cut", [drop_packet()], BRIDGE_CHAINS)
 
 
@@ -68,11 +71,17 @@ class BridgeNetwork:
             raise
 
     def register_address(self, address: str, pid: int) -> None:
-        """Records that an IP address belongs to the network namespace of process `pid`. Raises `HostError`."""
+        """Records that an IP address belongs to the network namespace of process `pid`.
+
+        Raises `HostError` if the namespace cannot be opened.
+        """
         self.register_address_in_netns(address, f"/proc/{pid}/ns/net")
 
     def register_address_in_netns(self, address: str, netns_path: str) -> None:
-        """Records that an address is now in the given network namespace. Raises `HostError`."""
+        """Records that an address is now in the given network namespace.
+
+        Raises `HostError` if the namespace cannot be opened.
+        """
         self._impairments.hook_new_bridge_ports()
         self._prober.register_address(address, netns_path)
 

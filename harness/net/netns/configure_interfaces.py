@@ -61,7 +61,8 @@ IF_OPER_UP = 6
 BR_STATE_FORWARDING = 3
 VETH_INFO_PEER = 1
 SIOCGIFINDEX = 0x8933
-IFREQ = struct.Struct("16si20x")  # This use of struct ifreq has an interface name and its index.
+# The layout of struct ifreq for the SIOCGIFINDEX ioctl, which looks up an interface's index by its name.
+IFREQ = struct.Struct("16si20x")
 
 SUBNET_PREFIX_LENGTH = 24
 CARRIER_TIMEOUT_SECONDS = 5.0

@@ -51,7 +51,10 @@ MATCH_TCP_PUSH = (
 
 
 def create_response_drop_table(name: str, allowed_packets: int) -> AddressPairTable:
-    """Creates the nftables table that implements `LossyNetwork.drop_responses`. Raises `HostError`."""
+    """Creates the nftables table that implements `LossyNetwork.drop_responses`.
+
+    Raises `HostError` if the kernel rejects the table.
+    """
     action = []
     if allowed_packets:
         action.append(match_all_but_first_packets(min(allowed_packets, MAX_ALLOWED_PACKETS)))

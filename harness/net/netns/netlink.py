@@ -108,7 +108,10 @@ class NetlinkSocket:
     """Sends requests to one netlink subsystem. Closing the socket removes any nftables table that it owns."""
 
     def __init__(self, protocol: int) -> None:
-        """Opens the socket in the network namespace of the calling thread. Raises `NetlinkError`."""
+        """Opens the socket in the network namespace of the calling thread.
+
+        Raises `NetlinkError` if the kernel refuses.
+        """
         try:
             self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol)
             self._socket.bind((0, 0))
@@ -148,7 +151,10 @@ class NetlinkSocket:
                 unacknowledged.discard(sequence_number)
 
     def request_dump(self, request: NetlinkMessage) -> list[bytes]:
-        """Sends an NLM_F_DUMP request, and returns the payloads of all replies. Raises `NetlinkError`."""
+        """Sends an NLM_F_DUMP request, and returns the payloads of all replies.
+
+        Raises `NetlinkError` if the kernel reports an error.
+        """
         for _ in range(MAX_DUMP_ATTEMPTS):
             self._send_datagram(self._encode_next_message(request, NLM_F_DUMP))
             payloads = self._receive_dump()

@@ -32,7 +32,7 @@ from splitbrain.harness.process.rpc_server import (
 )
 from splitbrain.harness.process.run_in_forked_child import (
     enter_netns_and_chdir,
-    find_python_main_for_command,
+    find_in_process_entry_point,
     start_forked_child,
 )
 from splitbrain.harness.process.setns import call_in_netns, create_netns
@@ -54,7 +54,10 @@ class NamespaceDaemon(ReapingRpcServer):
     """Serves the calls of `NamespaceNetwork`."""
 
     def __init__(self, control_socket: socket.socket) -> None:
-        """Creates the bridge, and reports a successful start to the harness. Raises `HostError`."""
+        """Creates the bridge, and reports a successful start to the harness.
+
+        Raises `HostError` if the bridge cannot be created.
+        """
         super().__init__(control_socket)
         self._interfaces = NetworkInterfaces()
         self._interfaces.add_bridge(BRIDGE_NAME)
@@ -90,7 +93,7 @@ class NamespaceDaemon(ReapingRpcServer):
 
         try:
             netns_path = self._ensure_netns(address)
-            if program_main := find_python_main_for_command(command):
+            if program_main := find_in_process_entry_point(command):
                 prepare_child = partial(enter_netns_and_chdir, netns_path, environment, folder)
                 pid = start_forked_child(program_main, stdio_fds, prepare_child)
             else:

@@ -33,9 +33,11 @@ ALREADY_CLOSED_ERRORS = {errno.ENOENT, errno.ENOTCONN, errno.ESRCH}
 
 
 def reset_pair_connections(source_netns_path: str, pair: AddressPair) -> int:
-    """Destroys the source's sockets that are connected to the target, and returns their number. Raises `HostError`.
+    """Destroys the source's sockets that are connected to the target, and returns their number.
 
     The target receives a TCP reset, as it would if the source process had been killed.
+
+    Raises `HostError` if the sockets cannot be destroyed.
     """
     reset_count = 0
     try:

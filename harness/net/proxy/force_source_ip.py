@@ -36,7 +36,10 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def duplicate_intercepted_socket(connect: ConnectCall) -> socket.socket:
-    """Returns a duplicate of the socket that another process has passed to connect(). Raises `OSError`."""
+    """Returns a duplicate of the socket that another process has passed to connect().
+
+    Raises `OSError` if the kernel refuses.
+    """
     thread_status = Path(f"/proc/{connect.call.thread_id}/status").read_text(encoding="utf-8")
     pid_match = re.search(r"^Tgid:\s*(\d+)", thread_status, re.MULTILINE)
     assert pid_match is not None, "the status of every thread has a Tgid line"
@@ -51,7 +54,10 @@ def duplicate_intercepted_socket(connect: ConnectCall) -> socket.socket:
 
 
 def bind_intercepted_socket(connect: ConnectCall, source_address: str) -> None:
-    """Binds the socket of an intercepted connect() to an address, unless it is bound already. Raises `OSError`."""
+    """Binds the socket of an intercepted connect() to an address, unless it is bound already.
+
+    Raises `OSError` if the socket cannot be bound.
+    """
     with duplicate_intercepted_socket(connect) as caller_socket:
         if caller_socket.getsockname()[1] != 0:
             return

@@ -66,7 +66,7 @@ def exec_program(
     stdio_fds: Sequence[int],
     open_file_limits: tuple[int, int],
 ) -> None:
-    """Replaces this process with a program. Raises `OSError`."""
+    """Replaces this process with a program. Raises `OSError` if the program cannot be executed."""
     for target_fd, source_fd in enumerate(stdio_fds):
         os.dup2(source_fd, target_fd)
     os.chdir(folder)

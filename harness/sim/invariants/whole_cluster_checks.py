@@ -21,7 +21,10 @@ LogsByNode = dict[str, list[Entry]]
 
 
 def check_whole_cluster(cluster: ClusterShadow) -> int:
-    """Runs all checks, and returns the number of entries that they examined. Raises InvariantViolation."""
+    """Runs all checks, and returns the number of entries that they examined.
+
+    Raises InvariantViolation at the first check that fails.
+    """
     nodes = [cluster.nodes[node_id] for node_id in sorted(cluster.nodes)]
     for node in nodes:
         if node.up and (node.host.core is not node.core or node.host.up != node.up):

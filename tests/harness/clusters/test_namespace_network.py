@@ -19,7 +19,7 @@ import splitbrain
 from splitbrain.harness.net.local_network import NamespaceNetwork, NetworkProcessHandle
 from splitbrain.harness.net.network_fault_interface import FIRST_CLIENT_OCTET, FIRST_NODE_OCTET
 from splitbrain.harness.process import node_init_process, tree
-from splitbrain.harness.process.run_in_forked_child import find_python_main_for_command
+from splitbrain.harness.process.run_in_forked_child import find_in_process_entry_point
 from splitbrain.harness.util.errors import HostError
 
 TIMEOUT_SECONDS = 20.0
@@ -105,7 +105,7 @@ def test_a_forked_node_starts_in_the_same_state_as_an_executed_one(
         " grep -E '^(Sig(Blk|Ign)|Cap)' /proc/self/status; awk '{print $1 == $6}' /proc/$PPID/stat"
     )
     forked = wrap_in_init("sh", "-c", script)
-    assert find_python_main_for_command([os.fsencode(argument) for argument in forked]) is not None
+    assert find_in_process_entry_point([os.fsencode(argument) for argument in forked]) is not None
     assert netns.run_and_read_output(netns.nodes[0], *forked) == netns.run_and_read_output(
         netns.nodes[0], "env", *forked
     )

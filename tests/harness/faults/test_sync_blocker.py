@@ -101,10 +101,10 @@ class FakeSyncCluster:
 
 @pytest.fixture(autouse=True)
 def fake_disks(monkeypatch):
-    def get_real_cluster_controls(script):
+    def get_real_node_controller(script):
         return SimpleNamespace(ctx=SimpleNamespace(disks=script.controls))
 
-    monkeypatch.setattr(block_node_at_fsync, "get_real_cluster_controls", get_real_cluster_controls)
+    monkeypatch.setattr(block_node_at_fsync, "get_real_node_controller", get_real_node_controller)
 
 
 def test_find_log_sync_picks_sync_that_accompanies_every_update():

@@ -14,7 +14,7 @@ from splitbrain.harness.outcome import Outcome
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.sim.cluster import MAX_EVENTS_PER_SECOND, EventStormDetector, SimulatedCluster
-from splitbrain.harness.sim.cluster_factory import open_simulated_cluster, resolve_build
+from splitbrain.harness.sim.cluster_factory import look_up_node_build_by_name, open_simulated_cluster
 from splitbrain.harness.sim.env.environment_parameters import Conditions, NetworkConditions
 from splitbrain.harness.sim.env.scheduler import SimulationScheduler
 from splitbrain.harness.sim.invariants.shadow_state import InvariantViolation, ObservedHost
@@ -43,7 +43,7 @@ def create_custom_cluster(
         workers=3,
         seed=seed,
         conditions=Conditions(),
-        build=resolve_build(build),
+        build=look_up_node_build_by_name(build),
         observer=checker or InvariantChecker(),
     )
 

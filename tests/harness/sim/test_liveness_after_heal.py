@@ -125,7 +125,7 @@ def test_liveness_is_not_required_if_a_majority_refuses_to_start_after_bit_rot()
 def test_simulated_cluster_that_never_elects_a_leader_fails_liveness(monkeypatch: pytest.MonkeyPatch) -> None:
     """On real nodes this would be an infrastructure error, but in a simulation only the nodes can be at fault."""
     build = replace(CURRENT, rules=replace(CURRENT.rules, same_attempt=lambda _reply, _own: False))
-    monkeypatch.setattr(cluster_factory, "resolve_build", lambda _name: build)
+    monkeypatch.setattr(cluster_factory, "look_up_node_build_by_name", lambda _name: build)
     run = simulate(Scenario(PLAN, Conditions(), ()), observer=StepObserver())
     assert run.outcome == Outcome.VIOLATION
     assert run.failure == Failure(Check.LIVENESS, "election")

@@ -37,7 +37,7 @@ def make_raising_build(part: str, function: str, make_error: Callable[[], BaseEx
 
 
 def simulate_build(monkeypatch: pytest.MonkeyPatch, build: Build = CURRENT) -> SimulatedRun:
-    monkeypatch.setattr(cluster_factory, "resolve_build", lambda _name: build)
+    monkeypatch.setattr(cluster_factory, "look_up_node_build_by_name", lambda _name: build)
     return simulate(Scenario(PLAN, Conditions(), ()))
 
 
