@@ -178,7 +178,7 @@ earlier tokens.
 
     def refuses(self, op: Op) -> str:
         # A successful acquire must return an integer token. As an exception, the result false is accepted in histories
-        # from other tools, many of which use it to mean "the lock was taken". Splitbrain's own histories, in which
+        # from other tools, many of which use it to mean "the acquire was refused". Splitbrain's own histories, in which
         # `op.workload` is set, record that case as `fail`. The exception does not apply to a user's subclass of this
         # model, because the checker interprets false in this way only for built-in models.
         is_refusal = op.result is False and not op.workload and is_builtin_model(self)

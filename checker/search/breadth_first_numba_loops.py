@@ -69,8 +69,8 @@ DONE = 1  # A bit mask of the operations that have not returned yet, but that th
 # just before write(2) and been overwritten at once. So write(1) is "hideable": the search can later count it as done
 # without changing the register's value.
 HIDEABLE = 2
-# This column is 1 if the last linearized operation was an unconditional write or an indeterminate update, and no read
-# has seen its value yet. The search then avoids overwriting that value right away.
+# This column is 1 only if the last linearized operation was an unconditional write or an indeterminate update, and no
+# read has seen its value yet. The search then avoids overwriting that value right away.
 UNOBSERVED = 3
 NEXT = 4  # The index of the next row in a linked list of rows.
 # The remaining columns hold counters, one per distinct indeterminate operation, such as write(1). Each

@@ -754,7 +754,7 @@ def _allocate_node_store(capacity: int, node_words: int, path: Int32Array) -> _N
 def _grow_node_store(old_store: _NodeStore, capacity: int, meter: BudgetMeter) -> _NodeStore:
     """Copies a full store into a new one with room for `capacity` nodes.
 
-    Raises `OutOfBudgetError` if the memory budget is too small for that.
+    Raises `OutOfBudgetError` if time or memory runs out.
     """
     node_count, node_words = old_store.nodes.shape
     store = _allocate_node_store(capacity, node_words, old_store.path)

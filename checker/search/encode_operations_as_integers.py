@@ -111,7 +111,7 @@ class Transitions:
 
         Both arguments are integer IDs. `state_number` returns the ID of a state, and `class_of` that of an operation.
 
-        Raises `OutOfBudgetError` if time or memory runs out.
+        Raises `OutOfBudgetError` if time runs out.
         """
         row = self._rows[state]
         next_state = row.get(op_class)

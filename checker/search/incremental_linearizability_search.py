@@ -109,8 +109,8 @@ class OnlineSweep:
     def complete(self, op: Op) -> None:
         """Records that an operation ended as ok, fail or info.
 
-        Raises `CannotCheckOnlineError` if the operation has a definite outcome but was already treated as
-        indeterminate.
+        Raises `CannotCheckOnlineError` if the meaning of the operation's result depends on the whole history, or if the
+        operation has a definite outcome but was already treated as indeterminate.
         """
         raise_if_not_checkable_online(self._model, op)
         # If an operation runs for too long, the search stops waiting and treats it as indeterminate. If it then ends as

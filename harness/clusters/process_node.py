@@ -59,7 +59,10 @@ class ProcessNodeRuntime:
         self._program = program
 
     def start(self) -> None:
-        """Starts the node's program under an init process. Raises `ClusterError` if that fails."""
+        """Starts the node's program under an init process.
+
+        Raises `OSError` if no process can be created. If the command cannot be executed, the process exits instead.
+        """
         program = self._program
         data_folder = (program.folder / "data").resolve()
         executable = program.command[0]

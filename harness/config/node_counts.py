@@ -25,7 +25,10 @@ class NodeCounts(NamedTuple):
 
 
 def parse_node_counts(value: int | str | None, option: str = "--nodes") -> NodeCounts:
-    """Parses a number, or ROLE=COUNT,... Raises `UsageError` if the text is neither, or a count is out of range."""
+    """Parses a number, or ROLE=COUNT,...
+
+    Raises `UsageError` if the text is neither, names a role twice, or gives a role a count that is out of range.
+    """
     if value is None or isinstance(value, int):
         return NodeCounts(value)
     if re.fullmatch(r"\s*[+-]?[0-9]{1,9}\s*", value):

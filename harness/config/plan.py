@@ -280,7 +280,7 @@ def mark_explicit_fields(plan: Plan, fields_set_by_user: Collection[str]) -> Pla
 def copy_plan_with_workloads(plan: Plan, names: Sequence[str]) -> Plan:
     """Returns the plan with these workloads, each given by its name or by its Python file.
 
-    Raises `UsageError` if a workload cannot be found or loaded.
+    Raises `UsageError` if a workload file cannot be found or loaded. Unknown workload names are kept.
     """
     workloads: list[str] = []
     for name in names:

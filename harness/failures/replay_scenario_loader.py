@@ -97,7 +97,7 @@ def _read_reached_faults(run_folder: Path) -> set[str]:
 def _rebuild_scenario_from_run(run_folder: Path, metadata: dict[str, Any]) -> Scenario:
     """Rebuilds the scenario of a run on real nodes from the run's files.
 
-    Raises `UsageError` if the files are missing or invalid.
+    Raises `UsageError` if schedule.json is missing, or if one of the files is invalid.
     """
     try:
         plan = msgspec.convert(metadata["plan"], Plan)

@@ -580,7 +580,7 @@ _TIME_PARSERS: dict[str, Callable[[Any], Timestamp | None]] = {
 def _validate_interval(row: TableRow, outcome: str, start: int | None, end: int | None) -> tuple[int, int | None]:
     """Returns an operation's start and end. An indeterminate operation has no end.
 
-    Raises `HistoryError` if a time is missing, or the end is before the start.
+    Raises `HistoryError` if the start is missing, a successful operation has no end, or the end is before the start.
     """
     if start is None:
         raise HistoryError("an operation without a start", row.number)

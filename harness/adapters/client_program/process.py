@@ -39,7 +39,7 @@ class ProgramProcess:
     def __init__(self, command: Sequence[str], folder: Path, log_path: Path) -> None:
         """Starts the program, whose standard error is appended to `log_path`.
 
-        Raises `OSError` if the program cannot be started.
+        Raises `OSError` if no process can be created. If the command cannot be executed, the process exits instead.
         """
         log_path.parent.mkdir(exist_ok=True)
         with log_path.open("ab") as log:
