@@ -59,10 +59,7 @@ class ProcessNodeRuntime:
         self._program = program
 
     def start(self) -> None:
-        """Starts the node's program under an init process.
-
-        Raises `OSError` if no process can be created. If the command cannot be executed, the process exits instead.
-        """
+        """Starts the node's program under an init process. Raises `ClusterError` if that fails."""
         program = self._program
         data_folder = (program.folder / "data").resolve()
         executable = program.command[0]
@@ -171,7 +168,7 @@ class ChildProcessStarter:
     ) -> ChildProcess:
         """Starts a child process. It uses the host's own network, so `address` is ignored.
 
-        Raises `OSError` if the process cannot be started.
+        Raises `OSError` if no process can be created. If the command cannot be executed, the process exits instead.
         """
         stdin, stdout, stderr = streams
 
