@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import shlex
 import subprocess
 import sys
 import tomllib
@@ -303,3 +304,14 @@ def test_new_writes_an_adapter_and_prints_valid_next_commands(tmp_path: Path, sp
     assert try_command == f"  {PROGRAM} try my_store.py"
     assert parse_options(*run_command.split()[1:])["system"] == "my_store.py"
     assert "exists already" in splitbrain("new", "system", "my_store", cwd=tmp_path).stderr
+
+
+@pytest.mark.parametrize("options", [[], ["--nodes", "3", "--rate", "20"]])
+def test_printed_command_repeats_a_short_simulated_chaos_run(options: list[str], splitbrain: RunCli) -> None:
+    """Seed 1 draws a run time of less than seven seconds, which `--time` does not accept."""
+    first = json.loads(
+        splitbrain("run", "--cluster", "sim", "--faults", "chaos", "--seed", "1", "--json", *options).stdout
+    )
+    repeated = splitbrain(*shlex.split(first["command"])[1:], "--json")
+    assert repeated.returncode == 0, repeated.stderr
+    assert json.loads(repeated.stdout)["trace_hash"] == first["trace_hash"]
