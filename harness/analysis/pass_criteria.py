@@ -50,6 +50,7 @@ from splitbrain.harness.faults.bitrot import BIT_ROT
 from splitbrain.harness.faults.catalog import FAULT_TYPES, NODE_KILLING_TYPES, parse_fault_type_from_name
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER
+from splitbrain.harness.faults.graceful_stop import STOP
 from splitbrain.harness.faults.kill import KILL
 from splitbrain.harness.faults.parse_targeted_fault_names import expand_fault_name_per_target, has_target_role_or_node
 from splitbrain.harness.faults.partition import PARTITION
@@ -555,8 +556,12 @@ def _has_kill_forced_election(fault: Fault, log: RunLog) -> bool | None:
     kill = steps.get(FaultPhase.INSTALLED)
     if kill is None:
         return None
+    start_ns = kill.at
+    if fault.family == STOP.name:
+        # A leader that is asked to stop can hand over its role within milliseconds, before the signal is recorded.
+        start_ns = steps.get(FaultPhase.REQUESTED, kill).at
     role = log.role_of_fault(fault)
-    old_term, old_leader = log.leader_before(kill.at, role)
+    old_term, old_leader = log.leader_before(start_ns, role)
     if old_leader not in kill.resolved.get("nodes", ()):
         # The leader was already down, so the fault killed another node instead. That need not cause an election.
         return None
@@ -567,7 +572,7 @@ def _has_kill_forced_election(fault: Fault, log: RunLog) -> bool | None:
     else:
         end_ns = fault.until
     deadline_ns = end_ns + round(ELECTION_GRACE_NS * log.time_scale)
-    return any(kill.at <= at_ns <= deadline_ns and term > old_term for at_ns, _, term in log.elections_in(role))
+    return any(start_ns <= at_ns <= deadline_ns and term > old_term for at_ns, _, term in log.elections_in(role))
 
 
 def _failover_criteria(log: RunLog) -> list[PassCriterion]:

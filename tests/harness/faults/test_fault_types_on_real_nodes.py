@@ -10,7 +10,7 @@ import pytest
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES
-from splitbrain.harness.outcome import Outcome
+from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult
 from splitbrain.harness.util.progress import SilentProgress
@@ -77,12 +77,13 @@ def test_concurrent_fault_types_all_take_effect_on_local_nodes(fault_types: tupl
 def test_correct_store_passes_under_each_fault_type(fault_type: str, cluster: str, tmp_path: Path) -> None:
     """The run must meet every pass criterion, including the throughput under faults.
 
-    On a slow machine, restarts and elections take up most of a short run. Such a run is repeated in slow motion, which
-    is like using a faster machine. That does not help a store that stops serving, because the faults last longer too.
+    On a slow machine, restarts and elections take up most of a short run, which leaves too little time for operations
+    and later faults. A run that only misses pass criteria is repeated in slow motion, which is like using a faster
+    machine. That does not help a store that stops serving, because the faults last longer too.
     """
     for time_scale in TIME_SCALES:
         result = run_with_fault_types((fault_type,), cluster, tmp_path, time_scale)
         problems = [finding for finding in result.findings if finding.outcome != Outcome.PASS]
-        if not problems or not all(finding.subject.endswith("answered under faults") for finding in problems):
+        if not problems or not all(finding.check == Check.PASS_CRITERION for finding in problems):
             break
     assert result.outcome == Outcome.PASS, result.reasons
