@@ -50,7 +50,6 @@ from splitbrain.harness.faults.bitrot import BIT_ROT
 from splitbrain.harness.faults.catalog import FAULT_TYPES, NODE_KILLING_TYPES, parse_fault_type_from_name
 from splitbrain.harness.faults.crash import CRASH
 from splitbrain.harness.faults.fault_type import VARIANT_PARAMETER
-from splitbrain.harness.faults.graceful_stop import STOP
 from splitbrain.harness.faults.kill import KILL
 from splitbrain.harness.faults.parse_targeted_fault_names import expand_fault_name_per_target, has_target_role_or_node
 from splitbrain.harness.faults.partition import PARTITION
@@ -556,10 +555,9 @@ def _has_kill_forced_election(fault: Fault, log: RunLog) -> bool | None:
     kill = steps.get(FaultPhase.INSTALLED)
     if kill is None:
         return None
-    start_ns = kill.at
-    if fault.family == STOP.name:
-        # A leader that is asked to stop can hand over its role within milliseconds, before the signal is recorded.
-        start_ns = steps.get(FaultPhase.REQUESTED, kill).at
+    # A leader that gets SIGTERM can hand over its role within milliseconds, before the fault is recorded as installed.
+    # The fault `stop` therefore records how much earlier it began to send the signals.
+    start_ns = kill.at - round(kill.evidence.get("signal_seconds", 0) * SECOND)
     role = log.role_of_fault(fault)
     old_term, old_leader = log.leader_before(start_ns, role)
     if old_leader not in kill.resolved.get("nodes", ()):

@@ -82,8 +82,8 @@ def run_plan(
     search_history = None
     if use_search_memory and uses_search_history(plan):
         search_history = tried_fault_counts_file.load_tried_fault_counts(plan)
-    # The scenario's own plan will not do for this. With `--faults chaos` in the simulator it holds values drawn from
-    # the seed, and `run` refuses some of them as options, such as a run time of three seconds.
+    # Format the command before the scenario is generated. With `--faults chaos` in the simulator, the scenario's plan
+    # holds values drawn from the seed, and `run` refuses some of them as options, such as a run time of three seconds.
     command = command or format_run_command(plan)
     scenario = generate_scenario(plan, search_history)
     for warning in plan_warnings(plan, scenario.faults):

@@ -216,20 +216,20 @@ def test_kill_of_a_substitute_does_not_count_as_a_leader_kill() -> None:
     assert "elections after kills of the leader: required at least 1, observed none: no kill hit the leader" in reasons
 
 
-@pytest.mark.parametrize("fault_type", ["stop", "kill"])
-def test_election_before_the_signal_is_recorded_counts_only_for_a_graceful_stop(fault_type: str) -> None:
-    """A leader hands over its role as soon as it gets SIGTERM. A killed leader is replaced only after a timeout."""
+@pytest.mark.parametrize("election_offset_seconds", [-0.02, 0.02])
+def test_election_counts_for_a_stop_only_if_it_follows_the_signal(election_offset_seconds: float) -> None:
+    """The fault waits a second for its target, sends SIGTERM, and is recorded as installed 0.1 s after that."""
     log = make_passing_log()
-    fault = msgspec.structs.replace(list_leader_kills(log)[0], family=fault_type, kind=fault_type)
+    fault = msgspec.structs.replace(list_leader_kills(log)[0], family="stop", kind="stop")
     resolved = {"leader": "n1", "nodes": ["n1"]}
     log.schedule = (fault,)
     log.fault_steps = [
-        FaultProgress(fault.id, "requested", fault.at, resolved),
-        FaultProgress(fault.id, "installed", fault.at + SECOND // 10, resolved),
+        FaultProgress(fault.id, "requested", fault.at - SECOND, resolved),
+        FaultProgress(fault.id, "installed", fault.at + SECOND // 10, resolved, {"signal_seconds": 0.1}),
     ]
-    log.elections = [(-1, "n1", 1), (fault.at + SECOND // 50, "n2", 2)]
+    log.elections = [(-1, "n1", 1), (fault.at + round(election_offset_seconds * SECOND), "n2", 2)]
     is_met_by_name = {criterion.name: criterion.met for criterion in evaluate_pass_criteria(log)}
-    assert is_met_by_name["elections after kills of the leader"] == (fault_type == "stop")
+    assert is_met_by_name["elections after kills of the leader"] == (election_offset_seconds > 0)
 
 
 def test_half_of_the_killed_leaders_must_be_replaced() -> None:

@@ -16,6 +16,7 @@ import pytest
 from typer.main import get_command
 
 from splitbrain.harness.__main__ import COMMANDS, HELP_PANELS, build_app
+from splitbrain.harness.config.plan import MIN_RUN_SECONDS
 from splitbrain.harness.util.errors import UsageError
 from splitbrain.harness.util.program_name import PROGRAM
 from splitbrain.raftnode.bugs import BUGS
@@ -312,6 +313,7 @@ def test_printed_command_repeats_a_short_simulated_chaos_run(options: list[str],
     first = json.loads(
         splitbrain("run", "--cluster", "sim", "--faults", "chaos", "--seed", "1", "--json", *options).stdout
     )
+    assert json.loads(Path(first["run"], "run.json").read_text())["plan"]["seconds"] < MIN_RUN_SECONDS
     repeated = splitbrain(*shlex.split(first["command"])[1:], "--json")
     assert repeated.returncode == 0, repeated.stderr
     assert json.loads(repeated.stdout)["trace_hash"] == first["trace_hash"]

@@ -78,12 +78,18 @@ def test_correct_store_passes_under_each_fault_type(fault_type: str, cluster: st
     """The run must meet every pass criterion, including the throughput under faults.
 
     On a slow machine, restarts and elections take up most of a short run, which leaves too little time for operations
-    and later faults. A run that only misses pass criteria is repeated in slow motion, which is like using a faster
-    machine. That does not help a store that stops serving, because the faults last longer too.
+    and later faults. Such a run is repeated in slow motion, which is like using a faster machine.
+    That does not help a store that stops serving, because the faults last longer too.
     """
     for time_scale in TIME_SCALES:
         result = run_with_fault_types((fault_type,), cluster, tmp_path, time_scale)
         problems = [finding for finding in result.findings if finding.outcome != Outcome.PASS]
-        if not problems or not all(finding.check == Check.PASS_CRITERION for finding in problems):
+        has_skipped_fault = FaultPhase.NOT_REACHED in read_phases_by_fault_type(result).get(fault_type, set())
+        lacked_time = all(
+            finding.check == Check.PASS_CRITERION
+            and (has_skipped_fault or finding.subject.endswith("answered under faults"))
+            for finding in problems
+        )
+        if not problems or not lacked_time:
             break
     assert result.outcome == Outcome.PASS, result.reasons

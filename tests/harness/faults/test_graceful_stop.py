@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import signal
+import time
 
 import pytest
 
 from splitbrain.harness.fault_phase import FaultPhase
+from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle
 from tests.support.harness.fault_fixture import FakeMachine, FaultFixture
 
 COMPLETE_LIFECYCLE = [FaultPhase.INSTALLED, FaultPhase.TOOK_EFFECT, FaultPhase.HEALED, FaultPhase.HEAL_CONFIRMED]
@@ -37,6 +39,23 @@ def test_node_that_exits_after_sigterm_is_restarted_and_not_blamed(
     assert "sigkill" not in evidence
     assert [node.start_count for node in fake_nodes.nodes.values()] == [2, 1]
     assert fake_nodes.died == []
+
+
+def test_time_to_send_the_signal_is_recorded_without_the_wait_for_the_node(
+    fake_nodes: FaultFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each attempt to signal the node takes an hour on a fake clock, and only the second one succeeds."""
+    node = fake_nodes.nodes["n1"]
+    request_shutdown, attempts = node.request_shutdown, []
+
+    def succeed_at_second_attempt() -> int | None:
+        attempts.append(node.name)
+        return request_shutdown() if len(attempts) > 1 else None
+
+    monkeypatch.setattr(node, "request_shutdown", succeed_at_second_attempt)
+    monkeypatch.setattr(FaultLifecycle, "now_seconds", staticmethod(lambda: time.monotonic() + 3600 * len(attempts)))
+    fake_nodes.run_fault("stop", ["n1"])
+    assert dict(fake_nodes.progress)[FaultPhase.INSTALLED]["signal_seconds"] // 3600 == 1
 
 
 def test_only_the_node_that_ignores_sigterm_is_killed(
