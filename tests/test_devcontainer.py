@@ -123,7 +123,8 @@ def node_base_image(container: Container) -> str:
 
 
 def test_doctor_finds_that_every_fault_works(container: Container, node_base_image: str) -> None:
-    checks = json.loads(container.execute("splitbrain doctor --json"))["findings"]
+    # Exit status 4 is accepted here, so that the assertion below shows what does not work and why.
+    checks = json.loads(container.execute("splitbrain doctor --json", statuses=(0, 4)))["findings"]
     messages = {check["what"]: check["says"] for check in checks}
     expected = {f"{cluster} {fault}": "works" for cluster in ("local", "docker") for fault in SCHEDULABLE_TYPES}
     assert {subject: messages.get(subject) for subject in expected} == expected, messages
