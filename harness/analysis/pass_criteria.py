@@ -556,7 +556,7 @@ def _has_kill_forced_election(fault: Fault, log: RunLog) -> bool | None:
     if kill is None:
         return None
     # A leader that gets SIGTERM can hand over its role within milliseconds, before the fault is recorded as installed.
-    # The fault `stop` therefore records how much earlier it began to send the signals.
+    # The fault `stop` therefore records how much earlier it began to send the last signal.
     start_ns = kill.at - round(kill.evidence.get("signal_seconds", 0) * SECOND)
     role = log.role_of_fault(fault)
     old_term, old_leader = log.leader_before(start_ns, role)

@@ -50,7 +50,10 @@ def _stop_and_restart_nodes(lifecycle: FaultLifecycle, ctx: FaultContext, target
         return [node for node in nodes if node.name in pids]
 
     with lifecycle.heal_on_exit(lambda: map_in_threads(ClusterNode.start, list_stopped_nodes())):
-        signal_seconds = _signal_once_serving(lifecycle, nodes, pids)
+        _signal_once_serving(lifecycle, nodes, pids)
+        # The pass criteria credit this fault with elections since the last SIGTERM. An earlier election may have
+        # another cause, such as a fault that kept the node frozen and thereby delayed the signal.
+        signal_seconds = lifecycle.now_seconds() - max(node.shutdown_requested_at for node in list_stopped_nodes())
         lifecycle.report_phase(
             FaultPhase.INSTALLED, mechanism="SIGTERM", pids=dict(pids), signal_seconds=round(signal_seconds, 4)
         )
@@ -59,19 +62,14 @@ def _stop_and_restart_nodes(lifecycle: FaultLifecycle, ctx: FaultContext, target
     await_new_processes(lifecycle, list_stopped_nodes(), pids)
 
 
-def _signal_once_serving(lifecycle: FaultLifecycle, nodes: Sequence[ClusterNode], pids: dict[str, int]) -> float:
+def _signal_once_serving(lifecycle: FaultLifecycle, nodes: Sequence[ClusterNode], pids: dict[str, int]) -> None:
     """Sends SIGTERM to the nodes that are serving, and records their process ids in `pids`.
 
     Nodes that are still starting are skipped, since they may have no signal handler yet. If no node is serving, this
     waits for one, and raises `TargetsDownError` after a timeout.
-
-    Returns how many seconds it took to send the signals, without that wait.
     """
-    attempt_start_seconds = 0.0
 
     def signal_serving_nodes() -> bool:
-        nonlocal attempt_start_seconds
-        attempt_start_seconds = lifecycle.now_seconds()
         for node in nodes:
             if node.name not in pids and (pid := node.request_shutdown()):
                 pids[node.name] = pid
@@ -81,7 +79,6 @@ def _signal_once_serving(lifecycle: FaultLifecycle, nodes: Sequence[ClusterNode]
         lifecycle.report_phase(FaultPhase.NO_EFFECT, were_down=sorted(node.name for node in nodes))
         raise TargetsDownError
     lifecycle.resolved["nodes"] = [node.name for node in nodes if node.name in pids]
-    return lifecycle.now_seconds() - attempt_start_seconds
 
 
 def _await_shutdown(

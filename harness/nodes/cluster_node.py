@@ -129,6 +129,8 @@ class ClusterNode:
         self.start_count = 0
         # This is the `time.monotonic()` value at which the node last exited unexpectedly.
         self.unexpected_exit_at = -math.inf
+        # This is the `time.monotonic()` value at which `request_shutdown` last began to send SIGTERM.
+        self.shutdown_requested_at = -math.inf
         # `was_damaged` says whether a fault has ever damaged a file of this node.
         self.was_damaged = False
         # Each of these functions undoes damage to one of the node's files. They are called after the node has exited by
@@ -338,6 +340,7 @@ class ClusterNode:
             if not self.is_serving or self.runtime.exit_status() is not None:
                 return 0
             self.mark_down()
+            self.shutdown_requested_at = time.monotonic()
             self.runtime.send_signal(signal.SIGTERM)
             self.runtime.send_signal(signal.SIGCONT)
             return self.pid

@@ -8,7 +8,6 @@ import time
 import pytest
 
 from splitbrain.harness.fault_phase import FaultPhase
-from splitbrain.harness.faults.fault_lifecycle import FaultLifecycle
 from tests.support.harness.fault_fixture import FakeMachine, FaultFixture
 
 COMPLETE_LIFECYCLE = [FaultPhase.INSTALLED, FaultPhase.TOOK_EFFECT, FaultPhase.HEALED, FaultPhase.HEAL_CONFIRMED]
@@ -44,17 +43,25 @@ def test_node_that_exits_after_sigterm_is_restarted_and_not_blamed(
 def test_time_to_send_the_signal_is_recorded_without_the_wait_for_the_node(
     fake_nodes: FaultFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each attempt to signal the node takes an hour on a fake clock, and only the second one succeeds."""
-    node = fake_nodes.nodes["n1"]
-    request_shutdown, attempts = node.request_shutdown, []
+    """On a fake clock, another fault holds the node for a day, and sending SIGTERM then takes an hour."""
+    node, machine = fake_nodes.nodes["n1"], fake_nodes.machines["n1"]
+    request_shutdown, send_signal, read_clock = node.request_shutdown, machine.send_signal, time.monotonic
+    delays_hours = []
 
-    def succeed_at_second_attempt() -> int | None:
-        attempts.append(node.name)
-        return request_shutdown() if len(attempts) > 1 else None
+    def request_shutdown_after_waiting() -> int:
+        delays_hours.append(24)
+        return request_shutdown()
 
-    monkeypatch.setattr(node, "request_shutdown", succeed_at_second_attempt)
-    monkeypatch.setattr(FaultLifecycle, "now_seconds", staticmethod(lambda: time.monotonic() + 3600 * len(attempts)))
-    fake_nodes.run_fault("stop", ["n1"])
+    def send_signal_slowly(number: signal.Signals) -> None:
+        if number is signal.SIGTERM:
+            delays_hours.append(1)
+        send_signal(number)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(node, "request_shutdown", request_shutdown_after_waiting)
+        patch.setattr(machine, "send_signal", send_signal_slowly)
+        patch.setattr(time, "monotonic", lambda: read_clock() + 3600 * sum(delays_hours))
+        fake_nodes.run_fault("stop", ["n1"])
     assert dict(fake_nodes.progress)[FaultPhase.INSTALLED]["signal_seconds"] // 3600 == 1
 
 

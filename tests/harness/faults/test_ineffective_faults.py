@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -42,6 +43,11 @@ def pretend_to_transfer_leadership(operator: ClusterOperator, leader: str, _tran
     return next(node for node in operator.nodes if node != leader)
 
 
+def shut_down_without_signal(node: ClusterNode) -> int:
+    node.shutdown_requested_at = time.monotonic()
+    return node.pid
+
+
 def list_adapter_errors(*_: Any) -> list[str]:
     return ["the store refused the request"]
 
@@ -49,7 +55,7 @@ def list_adapter_errors(*_: Any) -> list[str]:
 DISABLING_PATCHES: dict[str, dict[tuple[Any, str], Callable[..., Any]]] = {
     "partition": {(RemoteNetwork, "install_partition"): do_nothing, (RemoteNetwork, "heal_partition"): do_nothing},
     "kill": {(ClusterNode, "kill"): do_nothing},
-    "stop": {(ClusterNode, "request_shutdown"): lambda node: node.pid, (ClusterNode, "kill"): do_nothing},
+    "stop": {(ClusterNode, "request_shutdown"): shut_down_without_signal, (ClusterNode, "kill"): do_nothing},
     "pause": {(ClusterNode, "pause"): pause_without_signal},
     "delay": {(RemoteNetwork, "add_impairment"): do_nothing, (RemoteNetwork, "remove_impairment"): do_nothing},
     "packets": {(RemoteNetwork, "add_impairment"): do_nothing, (RemoteNetwork, "remove_impairment"): do_nothing},
