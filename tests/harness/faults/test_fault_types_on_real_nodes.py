@@ -10,6 +10,7 @@ import pytest
 from splitbrain.harness.config.plan import Plan
 from splitbrain.harness.fault_phase import FaultPhase
 from splitbrain.harness.faults.catalog import SCHEDULABLE_TYPES
+from splitbrain.harness.faults.triggers import NO_TIME_LEFT
 from splitbrain.harness.outcome import Check, Outcome
 from splitbrain.harness.runner.run import run_plan
 from splitbrain.harness.runner.run_result import RunResult
@@ -49,6 +50,17 @@ def read_phases_by_fault_type(result: RunResult) -> dict[str, set[str]]:
     return phases_by_type
 
 
+def has_only_lacked_time(result: RunResult) -> bool:
+    """Returns whether a run's only problems are pass criteria that a faster machine would have met."""
+    problems = [finding for finding in result.findings if finding.outcome != Outcome.PASS]
+    if not problems or any(finding.check != Check.PASS_CRITERION for finding in problems):
+        return False
+    if all(finding.subject.endswith("answered under faults") for finding in problems):
+        return True
+    fault_log = Path(result.run, "faults.jsonl")
+    return fault_log.exists() and NO_TIME_LEFT in fault_log.read_text()
+
+
 def test_groups_cover_every_schedulable_fault_type() -> None:
     assert {fault_type for fault_types in CONCURRENT_GROUPS for fault_type in fault_types} == set(SCHEDULABLE_TYPES)
 
@@ -83,13 +95,6 @@ def test_correct_store_passes_under_each_fault_type(fault_type: str, cluster: st
     """
     for time_scale in TIME_SCALES:
         result = run_with_fault_types((fault_type,), cluster, tmp_path, time_scale)
-        problems = [finding for finding in result.findings if finding.outcome != Outcome.PASS]
-        has_skipped_fault = FaultPhase.NOT_REACHED in read_phases_by_fault_type(result).get(fault_type, set())
-        lacked_time = all(
-            finding.check == Check.PASS_CRITERION
-            and (has_skipped_fault or finding.subject.endswith("answered under faults"))
-            for finding in problems
-        )
-        if not problems or not lacked_time:
+        if result.outcome == Outcome.PASS or not has_only_lacked_time(result):
             break
     assert result.outcome == Outcome.PASS, result.reasons
