@@ -367,22 +367,38 @@ def test_replay_fixture_fails_unless_operations_succeed_and_a_fault_takes_effect
             replay.assert_scenario_passes(file, 3, tmp_path)
 
 
+def make_every_fifth_read_stale(store: Path) -> None:
+    """Changes the example store so that only its leader serves reads, and every fifth read of a key finds no value.
+
+    Lagging followers would leave the kind of violation to chance. If the last two reads of a key are both stale, the
+    checker reports a lost update, which recurs only if the timing at the end of a run is right.
+    """
+    replacements = {
+        "import json\n": "import collections\nimport itertools\nimport json\n",
+        "write_lock = ": "read_counters = collections.defaultdict(lambda: itertools.count(1))\nwrite_lock = ",
+        'self.send_json(200, {"value": values.get(self.path)})': (
+            'self.send_json(200, {"value": values.get(self.path) if next(read_counters[self.path]) % 5 else None})'
+            " if IS_LEADER else self.send_json(421, {})"
+        ),
+    }
+    code = store.read_text()
+    for old, new in replacements.items():
+        assert code.count(old) == 1
+        code = code.replace(old, new)
+    store.write_text(code)
+
+
 @pytest.mark.thorough
-@pytest.mark.timeout(3600)
 def test_failed_run_of_the_example_store_shrinks_to_a_small_scenario(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The shrinker rightly keeps a fault if the failure is rare without it, or if the budget ends first.
 
-    So the followers lag enough for stale reads in every short run, and the budget suffices even on a slow machine.
-    The first run stops at its first stale read. Otherwise a lagging final read could make the failure a lost update,
-    which recurs only if the timing at the end of a run is right.
+    So the store has stale reads in every short run, and the budget suffices even on a slow machine.
     """
     monkeypatch.chdir(tmp_path)
     make_example_store_scenario(tmp_path)
-    store = tmp_path / "store.py"
-    assert "time.sleep(0.02)" in store.read_text()
-    store.write_text(store.read_text().replace("time.sleep(0.02)", "time.sleep(0.3)"))
+    make_every_fifth_read_stale(tmp_path / "store.py")
     arguments = ["--system", "my_store.py", "--nodes", "3", "--faults", "partition", "--time", "12", "--rate", "100"]
     assert run_command_line(["run", *arguments, "--stop-at-violation"]) == 1
     assert load_replay_source(tmp_path, "latest-violation").scenario.faults
