@@ -16,6 +16,8 @@ from docker.errors import DockerException
 from tests.support.sampling import THOROUGH
 
 SLOW_TEST_SECONDS = 5
+# A timeout only ends a test that hangs. Long tests of the thorough suite can take over ten minutes on shared cores.
+THOROUGH_TIMEOUT_SECONDS = 3600
 MAX_WORKERS = 8  # each worker holds the compiled checker in memory
 BROWSERS = ("chromium", "chromium-browser", "google-chrome", "google-chrome-stable")
 
@@ -88,12 +90,14 @@ def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Selects the tests of the tier, and groups them for the workers. Long tests run first, timed tests last."""
+    """Selects the tests of the tier, and sets their worker groups and timeouts. Long tests run first, timed last."""
     config.hook.pytest_deselected(items=[item for item in items if not is_in_tier(item)])
     items[:] = [item for item in items if is_in_tier(item)]
     for item in items:
         if group := worker_group(item):
             item.add_marker(pytest.mark.xdist_group(group))
+        if config.getoption("thorough") and has_mark(item, "slow", "thorough") and not has_mark(item, "timeout"):
+            item.add_marker(pytest.mark.timeout(THOROUGH_TIMEOUT_SECONDS))
     items.sort(key=lambda item: (has_mark(item, "measures"), not has_mark(item, "slow", "thorough")))
 
 

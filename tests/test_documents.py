@@ -73,7 +73,6 @@ def pages_with_commands() -> Iterator[pytest.param]:
 
 
 @pytest.mark.thorough
-@pytest.mark.timeout(3600)
 @pytest.mark.parametrize("page", list(pages_with_commands()))
 def test_commands_on_a_page_behave_as_documented(page: str, tmp_path: Path) -> None:
     runner = PageRunner(tmp_path)

@@ -34,7 +34,6 @@ class Desyncing(MariaDB):
 
 
 @pytest.mark.thorough
-@pytest.mark.timeout(900)
 def test_a_node_that_is_not_synced_is_not_ready(tmp_path: Path) -> None:
     skip_unless_installed("mariadb")
     adapter_file = tmp_path / "desyncing.py"

@@ -60,7 +60,6 @@ class Checkpointing(Patroni):
 
 @pytest.mark.slow
 @pytest.mark.thorough
-@pytest.mark.timeout(900)
 def test_the_superuser_can_connect_while_clients_hold_all_their_connections(tmp_path: Path) -> None:
     skip_unless_installed("patroni")
     adapter_file = tmp_path / "greedy.py"
@@ -72,7 +71,6 @@ def test_the_superuser_can_connect_while_clients_hold_all_their_connections(tmp_
 
 @pytest.mark.slow
 @pytest.mark.thorough
-@pytest.mark.timeout(900)
 def test_subclass_for_an_earlier_release_still_connects_as_the_superuser(tmp_path: Path) -> None:
     skip_unless_installed("patroni")
     adapter_file = tmp_path / "checkpointing.py"

@@ -131,7 +131,6 @@ class Forgetful(MariaDB):
 
 @pytest.mark.slow
 @pytest.mark.thorough
-@pytest.mark.timeout(900)
 def test_a_mariadb_node_rejoins_by_a_state_snapshot_transfer(splitbrain: RunCli, tmp_path: Path) -> None:
     prepare_or_skip("mariadb")
     (tmp_path / "forgetful.py").write_text(FORGETFUL_MARIADB)
