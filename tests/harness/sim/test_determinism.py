@@ -6,6 +6,7 @@ import json
 import os
 import subprocess
 import sys
+from contextlib import ExitStack
 
 import pytest
 
@@ -43,11 +44,15 @@ def start_simulation_process(seed_count: int, order: str, hash_seed: str) -> sub
 
 def assert_processes_agree(seed_count: int, hash_seeds: tuple[str, ...]) -> None:
     """Runs the seeds in one process for each Python hash seed, with every second process going backwards."""
-    processes = [
-        start_simulation_process(seed_count, "backwards" if index % 2 else "forwards", hash_seed)
-        for index, hash_seed in enumerate(hash_seeds)
-    ]
-    outputs = [process.communicate()[0] for process in processes]
+    processes = []
+    with ExitStack() as cleanup:
+        for index, hash_seed in enumerate(hash_seeds):
+            order = "backwards" if index % 2 else "forwards"
+            process = cleanup.enter_context(start_simulation_process(seed_count, order, hash_seed))
+            # A process that outlives a timeout would cause a ResourceWarning, and so fail an unrelated test.
+            cleanup.callback(process.kill)
+            processes.append(process)
+        outputs = [process.communicate()[0] for process in processes]
     assert [process.returncode for process in processes] == [0] * len(hash_seeds)
     first, *others = (json.loads(output) for output in outputs)
     assert len(first) == seed_count
