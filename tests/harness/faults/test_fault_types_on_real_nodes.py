@@ -95,6 +95,6 @@ def test_correct_store_passes_under_each_fault_type(fault_type: str, cluster: st
     """
     for time_scale in TIME_SCALES:
         result = run_with_fault_types((fault_type,), cluster, tmp_path, time_scale)
-        if result.outcome == Outcome.PASS or not has_only_lacked_time(result):
+        if not has_only_lacked_time(result):
             break
     assert result.outcome == Outcome.PASS, result.reasons
