@@ -1,6 +1,7 @@
 """Runs the adapter check, which tests on real nodes that an adapter reports correctly what the store does.
 
-A step that finds a problem is repeated on a new cluster. The problem is reported only if it occurs again.
+A step that finds a problem is repeated on a new cluster. The problem is reported only if it occurs again. If it does
+not, the later steps are repeated too, because they skipped the method that had the problem.
 """
 
 from __future__ import annotations
@@ -60,7 +61,8 @@ MIN_STEP_ATTEMPTS = 3
 FIRST_ELECTION_SECONDS = 10.0
 STEP_RETRY_INTERVAL_SECONDS = 0.3
 # A problem is reported only if it occurs in two rounds, because a correct adapter may fail once on a busy machine.
-MAX_ROUNDS = 3
+# Four rounds suffice to dismiss one such failure, and then to find and confirm a problem that it had hidden.
+MAX_ROUNDS = 4
 MAX_SAVED_FILE_BYTES = 1 << 20
 # No response of a store can cause these errors, so they are always bugs in the adapter.
 ADAPTER_BUG_ERRORS = re.compile(
@@ -215,6 +217,8 @@ class ClusterCheckResult(msgspec.Struct):
     steps_run: list[str] = []
     steps_to_repeat: list[CheckStep] = []
     """The steps that had a finding, and the steps that were not reached."""
+    partly_run_steps: list[CheckStep] = []
+    """The other steps that ran after a finding. They may have skipped the method that had the finding."""
     command: list[str] = []
     is_complete: bool = False
 
@@ -237,6 +241,7 @@ def run_adapter_check(
     print_message(f"checking the adapter {adapter.name}: starting {format_count(node_count, 'node')}")
     start_cluster = partial(open_cluster, node_ids=topology.node_ids, workers=worker_count, say=print_message)
     pending_steps = [step for step in steps if node_count >= step.min_nodes]
+    partly_run_steps: list[CheckStep] = []
     all_results: list[ClusterCheckResult] = []
     # An adapter method is reported as faulty only if it fails in two rounds of tests. `seen` holds the methods that
     # have failed at least once, and `confirmed` those that have failed twice. Both map a method's name to its problem.
@@ -254,10 +259,19 @@ def run_adapter_check(
             confirmed |= {method: finding for method, finding in current.items() if method in seen}
             seen |= current
             is_complete = all(result.is_complete for result in results)
-            pending_steps = [step for result in results for step in result.steps_to_repeat]
-            if not pending_steps or current.keys() <= confirmed.keys():
+            partly_run_steps += [step for result in results for step in result.partly_run_steps]
+            if current.keys() - confirmed.keys():
+                pending_steps = [step for result in results for step in result.steps_to_repeat]
+                reason = "failed"
+            elif is_complete and seen.keys() - confirmed.keys():
+                pending_steps = [step for step in steps if step in partly_run_steps]
+                partly_run_steps = []
+                reason = "may have skipped a method"
+            else:
                 break
-            print_message("repeating the steps that failed")
+            if not pending_steps:
+                break
+            print_message(f"repeating the steps that {reason}")
         if seen:
             log_folder = _save_logs(Path(folder), adapter)
     notes = [note for result in all_results for note in result.collector.notes]
@@ -391,6 +405,8 @@ def _run_steps(
             collector.notes.append(f"{step.description} could not be tried: {error}")
         if len(collector.findings) > earlier_finding_count:
             result.steps_to_repeat.append(step)
+        elif collector.findings:
+            result.partly_run_steps.append(step)
         # A new cluster may have no leader yet, so the first steps are retried for up to `election_seconds`. Once a step
         # has finished without disrupting the cluster, assume that a leader exists. Later steps then need no extra time
         # for an election.

@@ -100,6 +100,21 @@ def test_a_finding_that_shows_twice_counts_and_keeps_the_small_logs(adapter: Pre
     assert saved_files[0].read_text() == "out of memory"
 
 
+def test_a_finding_that_shows_once_does_not_hide_a_mistake_from_later_steps(adapter: PreparedAdapter) -> None:
+    def check_write(_fixture: object, collector: FindingCollector) -> None:
+        if not collector.has_finding_for("read"):
+            collector.add_finding("write", "is wrong", "Fix it")
+
+    result = run_on_idle_cluster(adapter, make_failing_check(1), check_write)
+    assert [finding.method for finding in result.findings] == ["write"]
+
+
+def test_the_steps_after_a_confirmed_finding_are_not_repeated(adapter: PreparedAdapter) -> None:
+    steps_run = []
+    run_on_idle_cluster(adapter, make_failing_check(2), lambda _fixture, _collector: steps_run.append("second"))
+    assert steps_run == ["second"]
+
+
 def test_a_finding_that_the_store_may_have_caused_is_a_warning_with_both_explanations(adapter: PreparedAdapter) -> None:
     result = run_on_idle_cluster(adapter, make_failing_check(2, "the store loses data"))
     assert result.findings == []
