@@ -54,6 +54,9 @@ class PageRunner:
         # cluster that the user has started.
         cache = str(temporary_folder / "cache")
         self.environment = {**os.environ, "XDG_CACHE_HOME": cache, "COLUMNS": "200", "NO_COLOR": "1"}
+        # A benchmark creates commits in the copy, but imports the harness of the real clone, which has to find them.
+        objects = str(self.clone / ".git" / "objects")
+        self.benchmark_environment = {**self.environment, "GIT_ALTERNATE_OBJECT_DIRECTORIES": objects}
         self.servers: list[tuple[str, subprocess.Popen[bytes]]] = []
         self.output = ""
         self.problems: list[str] = []
@@ -111,7 +114,7 @@ class PageRunner:
         with subprocess.Popen(
             ["bash", "-c", command],
             cwd=self.clone,
-            env=self.environment,
+            env=self.benchmark_environment if is_benchmark else self.environment,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
