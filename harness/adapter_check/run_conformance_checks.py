@@ -60,9 +60,9 @@ DEFAULT_NODE_COUNT = 3
 MIN_STEP_ATTEMPTS = 3
 FIRST_ELECTION_SECONDS = 10.0
 STEP_RETRY_INTERVAL_SECONDS = 0.3
-# A problem is reported only if it occurs in two rounds, because a correct adapter may fail once on a busy machine.
-# Four rounds suffice to dismiss one such failure, and then to find and confirm a problem that it had hidden.
-MAX_ROUNDS = 4
+# A problem is reported only if it occurs in two rounds in a row, because a correct adapter may fail once on a busy
+# machine. Six rounds suffice to dismiss two such failures, and then to find and confirm a problem that they had hidden.
+MAX_ROUNDS = 6
 MAX_SAVED_FILE_BYTES = 1 << 20
 # No response of a store can cause these errors, so they are always bugs in the adapter.
 ADAPTER_BUG_ERRORS = re.compile(
@@ -195,7 +195,7 @@ class AdapterCheckResult(msgspec.Struct, frozen=True):
     settings: tuple[str, ...] = ()
     """NAME=VALUE for each `--set` option."""
     is_complete: bool = True
-    """False if a crash or a silent store kept the check from running all steps."""
+    """False if the check could not run all steps, because the store crashed, was silent or kept failing in new ways."""
 
     @property
     def metadata(self) -> dict[str, Any]:
@@ -223,6 +223,22 @@ class ClusterCheckResult(msgspec.Struct):
     is_complete: bool = False
 
 
+class StepGroupResult(msgspec.Struct):
+    """The result of running a group of steps in rounds, each round on a new cluster."""
+
+    rounds: list[ClusterCheckResult] = []
+    confirmed: dict[str, AdapterFinding] = {}
+    """The findings that occurred in two rounds in a row, by the name of their method."""
+    dismissed: dict[str, AdapterFinding] = {}
+    """The findings that did not occur again in the next round, by the name of their method."""
+    notes: list[str] = []
+    is_complete: bool = True
+
+
+RoundRunner = Callable[[Sequence[CheckStep], Collection[AdapterFinding], Path], ClusterCheckResult]
+"""Runs steps on a new cluster in a folder. The steps skip the methods of the given findings."""
+
+
 def run_adapter_check(
     adapter: PreparedAdapter,
     open_cluster: ClusterOpener,
@@ -240,43 +256,21 @@ def run_adapter_check(
     node_count, worker_count = len(topology.node_ids), CLIENTS_PER_NODE * len(topology.client_nodes)
     print_message(f"checking the adapter {adapter.name}: starting {format_count(node_count, 'node')}")
     start_cluster = partial(open_cluster, node_ids=topology.node_ids, workers=worker_count, say=print_message)
-    pending_steps = [step for step in steps if node_count >= step.min_nodes]
-    partly_run_steps: list[CheckStep] = []
-    all_results: list[ClusterCheckResult] = []
-    # An adapter method is reported as faulty only if it fails in two rounds of tests. `seen` holds the methods that
-    # have failed at least once, and `confirmed` those that have failed twice. Both map a method's name to its problem.
-    seen: dict[str, AdapterFinding] = {}
-    confirmed: dict[str, AdapterFinding] = {}
-    is_complete = False
-    log_folder = ""
+    steps = [step for step in steps if node_count >= step.min_nodes]
+    cancelled = Event()
+    run_round = partial(_run_on_new_cluster, adapter, start_cluster, print_message, cancelled)
     with tempfile.TemporaryDirectory(prefix=temp_folder_prefix()) as folder:
-        for round_number in range(MAX_ROUNDS):
-            results = _run_round(adapter, start_cluster, print_message, pending_steps, Path(folder, str(round_number)))
-            all_results += results
-            # The tests ran on two clusters, and nodes were killed or partitioned only on the second one. If an adapter
-            # method failed on both, keep the report from the first cluster, which had no such faults.
-            current = {finding.method: finding for result in results[::-1] for finding in result.collector.findings}
-            confirmed |= {method: finding for method, finding in current.items() if method in seen}
-            seen |= current
-            is_complete = all(result.is_complete for result in results)
-            partly_run_steps += [step for result in results for step in result.partly_run_steps]
-            if current.keys() - confirmed.keys():
-                pending_steps = [step for result in results for step in result.steps_to_repeat]
-                reason = "failed"
-            elif is_complete and seen.keys() - confirmed.keys():
-                pending_steps = [step for step in steps if step in partly_run_steps]
-                partly_run_steps = []
-                reason = "may have skipped a method"
-            else:
-                break
-            if not pending_steps:
-                break
-            print_message(f"repeating the steps that {reason}")
-        if seen:
-            log_folder = _save_logs(Path(folder), adapter)
+        groups = _run_step_groups(run_round, print_message, steps, Path(folder), cancelled)
+        all_results = [result for group in groups for result in group.rounds]
+        has_any_finding = any(result.collector.findings for result in all_results)
+        log_folder = _save_logs(Path(folder), adapter) if has_any_finding else ""
+    # If a method failed in both groups, keep the finding of the first group, whose nodes suffered no faults.
+    confirmed = {method: finding for group in reversed(groups) for method, finding in group.confirmed.items()}
+    dismissed = {method: finding for group in reversed(groups) for method, finding in group.dismissed.items()}
     notes = [note for result in all_results for note in result.collector.notes]
-    for method in seen.keys() - confirmed.keys():
-        notes.append(f"this happened once, and not again: {seen[method].message}. See {log_folder}")
+    notes += [note for group in groups for note in group.notes]
+    for method in sorted(dismissed.keys() - confirmed.keys()):
+        notes.append(f"this happened once, and not again: {dismissed[method].message}. See {log_folder}")
     steps_run = {description for result in all_results for description in result.steps_run}
     return AdapterCheckResult(
         findings=[finding for finding in confirmed.values() if not finding.store_explanation],
@@ -289,27 +283,24 @@ def run_adapter_check(
         failover_seconds=next(filter(None, (result.collector.failover_seconds for result in all_results)), 0.0),
         nodes=node_count,
         settings=adapter.choice.options,
-        is_complete=is_complete,
+        is_complete=all(group.is_complete for group in groups),
     )
 
 
-def _run_round(
-    adapter: PreparedAdapter,
-    start_cluster: Callable[..., RealCluster],
+def _run_step_groups(
+    run_round: RoundRunner,
     print_message: Callable[[str], None],
     steps: Sequence[CheckStep],
     folder: Path,
-) -> list[ClusterCheckResult]:
-    """Runs the steps on two new clusters in parallel: one for steps that kill or partition nodes, one for the rest."""
+    cancelled: Event,
+) -> list[StepGroupResult]:
+    """Runs two groups of steps in parallel: the steps that leave the nodes alone, and those that disrupt them."""
     gentle_steps = [step for step in steps if not step.is_disruptive]
     disruptive_steps = [step for step in steps if step.is_disruptive]
     groups = [group for group in (gentle_steps, disruptive_steps) if group]
-    cancelled = Event()
     with ThreadPoolExecutor(len(groups)) as pool:
         futures = [
-            pool.submit(
-                _run_on_new_cluster, adapter, start_cluster, print_message, group, folder / str(index), cancelled
-            )
+            pool.submit(_run_until_confirmed, run_round, print_message, group, folder / str(index), cancelled)
             for index, group in enumerate(groups)
         ]
         try:
@@ -321,13 +312,55 @@ def _run_round(
             raise
 
 
-def _run_on_new_cluster(
-    adapter: PreparedAdapter,
-    start_cluster: Callable[..., RealCluster],
+def _run_until_confirmed(
+    run_round: RoundRunner,
     print_message: Callable[[str], None],
     steps: Sequence[CheckStep],
     folder: Path,
     cancelled: Event,
+) -> StepGroupResult:
+    """Runs the steps, and repeats some of them until each finding is either confirmed or dismissed."""
+    group = StepGroupResult()
+    pending_steps = steps
+    suspected: dict[str, AdapterFinding] = {}
+    partly_run_steps: list[CheckStep] = []
+    must_repeat_partly_run_steps = False
+    for round_number in range(MAX_ROUNDS):
+        if round_number > 0:
+            print_message(f"repeating the steps that {'failed' if suspected else 'may have skipped a method'}")
+        result = run_round(pending_steps, group.confirmed.values(), folder / str(round_number))
+        group.rounds.append(result)
+        current = {
+            finding.method: finding for finding in result.collector.findings if finding.method not in group.confirmed
+        }
+        dismissed = {method: finding for method, finding in suspected.items() if method not in current}
+        group.dismissed |= dismissed
+        group.confirmed |= {method: finding for method, finding in current.items() if method in suspected}
+        suspected = {method: finding for method, finding in current.items() if method not in group.confirmed}
+        partly_run_steps += result.partly_run_steps
+        must_repeat_partly_run_steps |= bool(dismissed)
+        if suspected:
+            pending_steps = result.steps_to_repeat
+        else:
+            group.is_complete &= result.is_complete
+            pending_steps = [step for step in steps if must_repeat_partly_run_steps and step in partly_run_steps]
+            partly_run_steps, must_repeat_partly_run_steps = [], False
+        if not pending_steps or cancelled.is_set():
+            return group
+    group.is_complete = False
+    group.notes.append(f"the check is incomplete: each of its {MAX_ROUNDS} rounds left steps to repeat")
+    group.notes += [f"this happened once, and was not tried again: {finding.message}" for finding in suspected.values()]
+    return group
+
+
+def _run_on_new_cluster(
+    adapter: PreparedAdapter,
+    start_cluster: Callable[..., RealCluster],
+    print_message: Callable[[str], None],
+    cancelled: Event,
+    steps: Sequence[CheckStep],
+    confirmed_findings: Collection[AdapterFinding],
+    folder: Path,
 ) -> ClusterCheckResult:
     folder.mkdir(parents=True)
     # Pretend that the store has no leader, so that the harness does not poll `is_leader` in the background. The checks
@@ -344,7 +377,7 @@ def _run_on_new_cluster(
         raise ClusterError(f"{problem}: {error}; see {log_folder}") from error
     try:
         fixture = CheckFixture(cluster, cancelled)
-        result = _run_steps(fixture, print_message, steps)
+        result = _run_steps(fixture, print_message, steps, confirmed_findings)
         result.command = fixture.fetch_start_command()
     finally:
         cluster.close()
@@ -382,10 +415,17 @@ def _find_misspelled_methods(methods: Sequence[str]) -> list[str]:
 
 
 def _run_steps(
-    fixture: CheckFixture, print_message: Callable[[str], None], steps: Sequence[CheckStep]
+    fixture: CheckFixture,
+    print_message: Callable[[str], None],
+    steps: Sequence[CheckStep],
+    confirmed_findings: Collection[AdapterFinding],
 ) -> ClusterCheckResult:
-    """Runs the steps in order. Stops early if an operation never gets a response, or if a node crashes."""
+    """Runs the steps in order. Stops early if an operation never gets a response, or if a node crashes.
+
+    The steps skip the methods in `confirmed_findings`, because using such a method would make other methods look wrong.
+    """
     collector = FindingCollector(fixture.capabilities)
+    collector.findings += confirmed_findings
     collector.notes += _find_misspelled_methods(fixture.capabilities.methods)
     result = ClusterCheckResult(collector)
     election_seconds = fixture.scale_timeout(FIRST_ELECTION_SECONDS)
@@ -405,7 +445,7 @@ def _run_steps(
             collector.notes.append(f"{step.description} could not be tried: {error}")
         if len(collector.findings) > earlier_finding_count:
             result.steps_to_repeat.append(step)
-        elif collector.findings:
+        elif len(collector.findings) > len(confirmed_findings):
             result.partly_run_steps.append(step)
         # A new cluster may have no leader yet, so the first steps are retried for up to `election_seconds`. Once a step
         # has finished without disrupting the cluster, assume that a leader exists. Later steps then need no extra time

@@ -65,22 +65,27 @@ def adapter(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> PreparedAdapter:
 
 
 def run_on_idle_cluster(
-    adapter: PreparedAdapter, *checks: CheckFunction, reports: tuple[Any, ...] = ()
+    adapter: PreparedAdapter,
+    *checks: CheckFunction,
+    reports: tuple[Any, ...] = (),
+    disruptive_check: CheckFunction | None = None,
 ) -> AdapterCheckResult:
     def open_cluster(*, adapter: PreparedAdapter, folder: Path, **_: Any) -> Any:
         return IdleCluster(adapter, folder, list(reports))
 
     steps = [CheckStep(f"check {number}", check) for number, check in enumerate(checks)]
+    if disruptive_check:
+        steps.append(CheckStep("disruptive check", disruptive_check, is_disruptive=True))
     return run_adapter_check(adapter, open_cluster, print, steps)
 
 
-def make_failing_check(times: int, store_explanation: str | None = None) -> CheckFunction:
+def make_failing_check(times: int, store_explanation: str | None = None, method: str = "read") -> CheckFunction:
     """Returns a check that has a finding in its first `times` runs."""
     runs = itertools.count()
 
     def check(_fixture: object, collector: FindingCollector) -> None:
         if next(runs) < times:
-            collector.add_finding("read", "is wrong", "Fix it", store_explanation)
+            collector.add_finding(method, "is wrong", "Fix it", store_explanation)
 
     return check
 
@@ -100,13 +105,52 @@ def test_a_finding_that_shows_twice_counts_and_keeps_the_small_logs(adapter: Pre
     assert saved_files[0].read_text() == "out of memory"
 
 
-def test_a_finding_that_shows_once_does_not_hide_a_mistake_from_later_steps(adapter: PreparedAdapter) -> None:
-    def check_write(_fixture: object, collector: FindingCollector) -> None:
-        if not collector.has_finding_for("read"):
-            collector.add_finding("write", "is wrong", "Fix it")
+def make_check_that_needs(method: str, check: CheckFunction) -> CheckFunction:
+    """Returns a check that is skipped if `method` has a finding."""
 
+    def run_unless_skipped(fixture: Any, collector: FindingCollector) -> None:
+        if not collector.has_finding_for(method):
+            check(fixture, collector)
+
+    return run_unless_skipped
+
+
+def test_a_finding_that_shows_once_does_not_hide_a_mistake_from_later_steps(adapter: PreparedAdapter) -> None:
+    check_write = make_check_that_needs("read", make_failing_check(2, method="write"))
     result = run_on_idle_cluster(adapter, make_failing_check(1), check_write)
     assert [finding.method for finding in result.findings] == ["write"]
+
+
+def test_a_crash_on_the_other_cluster_does_not_hide_a_mistake_from_later_steps(adapter: PreparedAdapter) -> None:
+    def crash(_fixture: object, _collector: object) -> None:
+        raise NoResponseError("is_leader", "timeout")
+
+    check_write = make_check_that_needs("read", make_failing_check(2, method="write"))
+    result = run_on_idle_cluster(adapter, make_failing_check(1), check_write, disruptive_check=crash)
+    assert [finding.method for finding in result.findings] == ["write"]
+    assert not result.is_complete
+
+
+def test_repeated_steps_do_not_turn_a_confirmed_mistake_into_a_warning(adapter: PreparedAdapter) -> None:
+    check_freshness = make_check_that_needs("read", make_failing_check(2, "the store is stale"))
+    result = run_on_idle_cluster(adapter, make_failing_check(2), make_failing_check(1, method="cas"), check_freshness)
+    assert ([finding.method for finding in result.findings], result.warnings) == (["read"], [])
+
+
+def test_a_dismissed_finding_does_not_confirm_a_later_one(adapter: PreparedAdapter) -> None:
+    result = run_on_idle_cluster(adapter, make_failing_check(1), make_check_that_needs("read", make_failing_check(1)))
+    assert (result.findings, result.warnings) == ([], [])
+
+
+def test_the_check_is_incomplete_if_each_round_has_a_new_finding(adapter: PreparedAdapter) -> None:
+    numbers = itertools.count()
+
+    def fail_in_a_new_way(_fixture: object, collector: FindingCollector) -> None:
+        collector.add_finding(f"method{next(numbers)}", "is wrong", "Fix it")
+
+    result = run_on_idle_cluster(adapter, fail_in_a_new_way)
+    assert (result.findings, result.is_complete) == ([], False)
+    assert sum("was not tried again" in note for note in result.notes) == 1
 
 
 def test_the_steps_after_a_confirmed_finding_are_not_repeated(adapter: PreparedAdapter) -> None:
