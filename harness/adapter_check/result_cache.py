@@ -12,7 +12,7 @@ A clean result is reused more widely than a doubtful one:
 |---|---|
 | passed on several nodes, without warnings | all runs of this build, or of any revision of the adapter's `repository` |
 | passed with warnings, or on a single node | runs with the same build and number of nodes |
-| the store crashed or did not respond | runs with the same build, number of nodes and settings |
+| incomplete, for example because the store crashed | runs with the same build, number of nodes and settings |
 | the adapter has a bug | none |
 
 Cached warnings are printed before each run.

@@ -11,7 +11,7 @@ import shutil
 import tempfile
 import time
 from collections.abc import Callable, Collection, Sequence
-from concurrent.futures import ThreadPoolExecutor, wait
+from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 from contextlib import suppress
 from difflib import get_close_matches
 from functools import partial
@@ -60,8 +60,8 @@ DEFAULT_NODE_COUNT = 3
 MIN_STEP_ATTEMPTS = 3
 FIRST_ELECTION_SECONDS = 10.0
 STEP_RETRY_INTERVAL_SECONDS = 0.3
-# A problem is reported only if it occurs in two rounds in a row, because a correct adapter may fail once on a busy
-# machine. Six rounds suffice to dismiss two such failures, and then to find and confirm a problem that they had hidden.
+# A problem is reported only if it occurs in two rounds, because a correct adapter may fail once on a busy machine.
+# Six rounds suffice to dismiss two such failures, and then to find and confirm a problem that they had hidden.
 MAX_ROUNDS = 6
 MAX_SAVED_FILE_BYTES = 1 << 20
 # No response of a store can cause these errors, so they are always bugs in the adapter.
@@ -228,9 +228,9 @@ class StepGroupResult(msgspec.Struct):
 
     rounds: list[ClusterCheckResult] = []
     confirmed: dict[str, AdapterFinding] = {}
-    """The findings that occurred in two rounds in a row, by the name of their method."""
+    """The findings that occurred in two rounds, by the name of their method."""
     dismissed: dict[str, AdapterFinding] = {}
-    """The findings that did not occur again in the next round, by the name of their method."""
+    """The findings that did not occur again when their steps were repeated, by the name of their method."""
     notes: list[str] = []
     is_complete: bool = True
 
@@ -304,6 +304,8 @@ def _run_step_groups(
             for index, group in enumerate(groups)
         ]
         try:
+            if wait(futures, return_when=FIRST_EXCEPTION).not_done:
+                cancelled.set()
             return [future.result() for future in futures]
         except BaseException:
             cancelled.set()
@@ -319,37 +321,43 @@ def _run_until_confirmed(
     folder: Path,
     cancelled: Event,
 ) -> StepGroupResult:
-    """Runs the steps, and repeats some of them until each finding is either confirmed or dismissed."""
+    """Runs the steps, and repeats some of them until each finding is either confirmed or dismissed.
+
+    A finding is suspected until it occurs again, or until a round has no new finding. It need not occur in consecutive
+    rounds, because some mistakes, such as a shared socket, show up in a different method each time.
+    """
     group = StepGroupResult()
     pending_steps = steps
     suspected: dict[str, AdapterFinding] = {}
+    findings_to_skip: list[AdapterFinding] = []
     partly_run_steps: list[CheckStep] = []
-    must_repeat_partly_run_steps = False
     for round_number in range(MAX_ROUNDS):
         if round_number > 0:
             print_message(f"repeating the steps that {'failed' if suspected else 'may have skipped a method'}")
-        result = run_round(pending_steps, group.confirmed.values(), folder / str(round_number))
+        result = run_round(pending_steps, findings_to_skip, folder / str(round_number))
         group.rounds.append(result)
-        current = {
-            finding.method: finding for finding in result.collector.findings if finding.method not in group.confirmed
-        }
-        dismissed = {method: finding for method, finding in suspected.items() if method not in current}
-        group.dismissed |= dismissed
-        group.confirmed |= {method: finding for method, finding in current.items() if method in suspected}
-        suspected = {method: finding for method, finding in current.items() if method not in group.confirmed}
         partly_run_steps += result.partly_run_steps
-        must_repeat_partly_run_steps |= bool(dismissed)
-        if suspected:
+        has_new_finding = False
+        for finding in result.collector.findings:
+            if suspected.pop(finding.method, None):
+                group.confirmed[finding.method] = finding
+            elif finding.method not in group.confirmed:
+                suspected[finding.method] = finding
+                has_new_finding = True
+        if has_new_finding:
             pending_steps = result.steps_to_repeat
         else:
             group.is_complete &= result.is_complete
-            pending_steps = [step for step in steps if must_repeat_partly_run_steps and step in partly_run_steps]
-            partly_run_steps, must_repeat_partly_run_steps = [], False
+            group.dismissed |= suspected
+            # The steps after a dismissed finding skipped its method for no reason, so they have to run again.
+            pending_steps = [step for step in steps if step in partly_run_steps] if suspected else []
+            findings_to_skip = list(group.confirmed.values())
+            suspected, partly_run_steps = {}, []
         if not pending_steps or cancelled.is_set():
             return group
     group.is_complete = False
     group.notes.append(f"the check is incomplete: each of its {MAX_ROUNDS} rounds left steps to repeat")
-    group.notes += [f"this happened once, and was not tried again: {finding.message}" for finding in suspected.values()]
+    group.notes += [f"this happened once: {finding.message}" for finding in suspected.values()]
     return group
 
 

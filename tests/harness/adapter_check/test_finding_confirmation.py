@@ -150,7 +150,28 @@ def test_the_check_is_incomplete_if_each_round_has_a_new_finding(adapter: Prepar
 
     result = run_on_idle_cluster(adapter, fail_in_a_new_way)
     assert (result.findings, result.is_complete) == ([], False)
-    assert sum("was not tried again" in note for note in result.notes) == 1
+    assert any(note.startswith("the check is incomplete") for note in result.notes)
+
+
+def test_a_mistake_that_alternates_between_two_methods_is_confirmed(adapter: PreparedAdapter) -> None:
+    methods = itertools.cycle(["read", "write"])
+
+    def blame_next_method(_fixture: object, collector: FindingCollector) -> None:
+        collector.add_finding(next(methods), "is wrong", "Fix it")
+
+    assert [finding.method for finding in run_on_idle_cluster(adapter, blame_next_method).findings] == ["read"]
+
+
+def test_a_finding_is_retried_although_a_method_that_it_needs_has_a_confirmed_finding(adapter: PreparedAdapter) -> None:
+    runs = itertools.count()
+
+    def check_cas_and_write(_fixture: object, collector: FindingCollector) -> None:
+        if next(runs) > 0 and not collector.has_finding_for("write"):
+            collector.add_finding("cas", "is wrong", "Fix it")
+        collector.add_finding("write", "is wrong", "Fix it")
+
+    result = run_on_idle_cluster(adapter, check_cas_and_write)
+    assert {finding.method for finding in result.findings} == {"write", "cas"}
 
 
 def test_the_steps_after_a_confirmed_finding_are_not_repeated(adapter: PreparedAdapter) -> None:
