@@ -100,8 +100,11 @@ def test_a_forked_node_starts_in_the_same_state_as_an_executed_one(
 ) -> None:
     monkeypatch.setenv("SET_AFTER_THE_DAEMON_STARTED", "1")
     monkeypatch.delenv("HOME")
+    # Two precautions keep short-lived file descriptors out of the listings. The script waits until the init process has
+    # erased its command line, for which it opens a file. And `ls` runs without a pipe, which the shell would hold open.
     script = (
-        "pwd; env | sort; readlink /proc/self/ns/net; ls /proc/$$/fd /proc/$PPID/fd | grep -v :;"
+        "while grep -qa '[a-z]' /proc/$PPID/cmdline; do sleep 0.01; done;"
+        " pwd; env | sort; readlink /proc/self/ns/net; ls /proc/$$/fd; ls /proc/$PPID/fd;"
         " grep -E '^(Sig(Blk|Ign)|Cap)' /proc/self/status; awk '{print $1 == $6}' /proc/$PPID/stat"
     )
     forked = wrap_in_init("sh", "-c", script)

@@ -100,7 +100,8 @@ def test_printing_after_the_terminal_has_closed_does_not_fail() -> None:
     command = [sys.executable, "-c", program]
     with subprocess.Popen(command, cwd=ROOT, stdout=terminal_fd, start_new_session=True) as process:
         os.close(terminal_fd)
-        assert b"begun" in os.read(master_fd, 100)
-        os.close(master_fd)
+        # Unbuffered, `print` writes the newline separately. The terminal must stay open until that write is done.
+        with os.fdopen(master_fd, "rb") as terminal:
+            assert terminal.readline() == b"begun\r\n"
         process.send_signal(signal.SIGHUP)
         assert process.wait(EXIT_TIMEOUT_SECONDS) == 7
