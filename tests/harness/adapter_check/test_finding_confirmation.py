@@ -12,12 +12,8 @@ import pytest
 from splitbrain.harness.adapter_check import outage_checks
 from splitbrain.harness.adapter_check.cluster_test_fixture import NoResponseError
 from splitbrain.harness.adapter_check.findings import FindingCollector
-from splitbrain.harness.adapter_check.run_conformance_checks import (
-    AdapterCheckResult,
-    CheckFunction,
-    CheckStep,
-    run_adapter_check,
-)
+from splitbrain.harness.adapter_check.run_conformance_checks import AdapterCheckResult, run_adapter_check
+from splitbrain.harness.adapter_check.step_catalog import CheckFunction, CheckStep
 from splitbrain.harness.adapters.catalog import PreparedAdapter, prepare_adapter
 from splitbrain.harness.cluster import ClusterError, NodeEvent
 from splitbrain.harness.topology import make_uniform_topology

@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness.adapter_check.run_conformance_checks import STEPS, run_adapter_check
+from splitbrain.harness.adapter_check.run_conformance_checks import run_adapter_check
+from splitbrain.harness.adapter_check.step_catalog import STEPS
 from splitbrain.harness.adapters.catalog import prepare_adapter
 from splitbrain.harness.clusters.local_cluster import open_local_cluster
 from splitbrain.harness.config.plan import Plan

@@ -15,7 +15,8 @@ import pytest
 
 from splitbrain.harness.adapter_check.cluster_test_fixture import CheckFixture
 from splitbrain.harness.adapter_check.findings import FindingCollector
-from splitbrain.harness.adapter_check.run_conformance_checks import STEPS, AdapterCheckResult, run_adapter_check
+from splitbrain.harness.adapter_check.run_conformance_checks import AdapterCheckResult, run_adapter_check
+from splitbrain.harness.adapter_check.step_catalog import STEPS
 from splitbrain.harness.adapter_check.watch_checks import check_watches
 from splitbrain.harness.adapters.catalog import prepare_adapter
 from splitbrain.harness.adapters.client_threads import ClientGroup

@@ -1,0 +1,114 @@
+"""Lists the steps of the adapter check in their order, with the conditions under which each one runs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+import msgspec
+
+from splitbrain.harness.adapter_check import (
+    lost_response_checks,
+    maintenance_checks,
+    outage_checks,
+    register_and_list_checks,
+    watch_checks,
+)
+from splitbrain.harness.adapter_check.cluster_test_fixture import (
+    CheckFixture,
+)
+from splitbrain.harness.adapter_check.count_applied_updates import find_write_that_works_on_empty_key
+from splitbrain.harness.adapter_check.findings import FindingCollector
+from splitbrain.harness.adapter_check.operation_result_checks import (
+    check_operation_results,
+    list_supported_operation_sequences,
+)
+
+CheckFunction = Callable[[CheckFixture, FindingCollector], None]
+
+
+class CheckStep(msgspec.Struct, frozen=True):
+    """One step of the adapter check, and the conditions under which it runs, such as the adapter methods it needs."""
+
+    description: str
+    check: CheckFunction
+    required_methods: tuple[str, ...] = ()
+    needs_network_control: bool = False
+    applies_to: Callable[[CheckFixture], object] = lambda _fixture: True
+    """Returns a true value if the adapter has something for this step to check."""
+    is_disruptive: bool = False
+    """Whether the step kills or partitions nodes. Such steps run on a second cluster, in parallel with the others."""
+    min_nodes: int = 1
+
+
+def _has_registers_or_lists(fixture: CheckFixture) -> bool:
+    return bool(fixture.read_update_pairs)
+
+
+STEPS = (
+    CheckStep("writing and reading values", register_and_list_checks.check_registers, ("write", "read")),
+    CheckStep("comparing and setting values", register_and_list_checks.check_compare_and_set, ("cas", "write", "read")),
+    CheckStep("appending to lists", register_and_list_checks.check_lists, ("append", "elements")),
+    CheckStep("watching changes", watch_checks.check_watches, ("write", "delete", "watch_changes")),
+    CheckStep("trying all other operations", check_operation_results, applies_to=list_supported_operation_sequences),
+    CheckStep(
+        "reading what other clients write",
+        register_and_list_checks.check_reads_are_fresh,
+        applies_to=_has_registers_or_lists,
+    ),
+    CheckStep(
+        "tracing which nodes clients contact",
+        register_and_list_checks.check_clients_use_all_nodes,
+        needs_network_control=True,
+        applies_to=find_write_that_works_on_empty_key,
+    ),
+    CheckStep(
+        "sending requests of several clients at once",
+        register_and_list_checks.check_concurrent_clients,
+        applies_to=_has_registers_or_lists,
+    ),
+    CheckStep(
+        "delaying responses",
+        lost_response_checks.check_late_responses,
+        needs_network_control=True,
+        applies_to=_has_registers_or_lists,
+    ),
+    CheckStep(
+        "cutting clients off",
+        lost_response_checks.check_isolated_clients,
+        needs_network_control=True,
+        applies_to=find_write_that_works_on_empty_key,
+    ),
+    CheckStep(
+        "dropping responses",
+        partial(lost_response_checks.check_lost_responses, reset_connections=False),
+        needs_network_control=True,
+        applies_to=find_write_that_works_on_empty_key,
+    ),
+    CheckStep(
+        "resetting connections before their responses",
+        partial(lost_response_checks.check_lost_responses, reset_connections=True),
+        needs_network_control=True,
+        applies_to=find_write_that_works_on_empty_key,
+    ),
+    CheckStep(
+        "reading the local state of each node",
+        maintenance_checks.check_local_state_has_written_keys,
+        applies_to=lambda fixture: fixture.capabilities.has_local_state,
+    ),
+    CheckStep(
+        "calling the maintenance actions",
+        maintenance_checks.check_maintenance_actions,
+        applies_to=lambda fixture: fixture.capabilities.maintenance,
+    ),
+    CheckStep("finding the leader", outage_checks.check_single_leader, ("is_leader",), is_disruptive=True),
+    CheckStep(
+        "cutting nodes off from each other",
+        outage_checks.check_refusals_during_partition,
+        needs_network_control=True,
+        applies_to=find_write_that_works_on_empty_key,
+        is_disruptive=True,
+        min_nodes=2,
+    ),
+    CheckStep("killing all nodes", outage_checks.check_restart_of_all_nodes, is_disruptive=True),
+)
