@@ -27,6 +27,11 @@ class AdapterFinding(msgspec.Struct, frozen=True):
     """The bug in the store that would also explain the finding, or "" if only the adapter can be the cause."""
 
     @property
+    def is_warning(self) -> bool:
+        """Whether the adapter may be correct, because a bug in the store would also explain the finding."""
+        return bool(self.store_explanation)
+
+    @property
     def message(self) -> str:
         """The problem and the advice for fixing it, formatted as one message for the user."""
         if not self.method:
@@ -35,7 +40,7 @@ class AdapterFinding(msgspec.Struct, frozen=True):
         if self.location:
             subject += f" ({self.location})"
         advice = self.advice
-        if self.store_explanation:
+        if self.is_warning:
             advice = f"Either {self.store_explanation}, or the adapter is wrong. In that case: {advice}"
         return f"{subject} {self.problem}. {advice}"
 

@@ -71,7 +71,7 @@ class AdapterCheckResult(msgspec.Struct, frozen=True):
     warnings: list[AdapterFinding] = []
     """The problems that either the adapter or the store has caused."""
     log_folder: str = msgspec.field(default="", name="logs")
-    """The folder with the logs of nodes and clients, or "" if there are no findings and no warnings."""
+    """The folder with the logs of nodes and clients, or "" if the adapter has passed."""
     failover_seconds: float = msgspec.field(default=0.0, name="failover")
     """The time that the store took to replace a killed leader, or 0 if that was not measured."""
     nodes: int = DEFAULT_NODE_COUNT
@@ -79,6 +79,11 @@ class AdapterCheckResult(msgspec.Struct, frozen=True):
     """NAME=VALUE for each `--set` option."""
     is_complete: bool = True
     """False if the check could not run all steps, because the store crashed, was silent or kept failing in new ways."""
+
+    @property
+    def has_passed(self) -> bool:
+        """Whether all steps ran, and none of them found a problem."""
+        return self.is_complete and not self.findings and not self.warnings
 
     @property
     def metadata(self) -> dict[str, Any]:
@@ -117,9 +122,9 @@ def run_adapter_check(
         groups = _run_step_groups(run_round, print_message, steps, Path(folder), cancelled)
         all_results = [result for group in groups for result in group.rounds]
         has_any_finding = any(result.collector.findings for result in all_results)
-        log_folder = _save_logs(Path(folder), adapter) if has_any_finding else ""
-    # If a method failed in both groups, keep the finding of the first group, whose nodes suffered no faults.
-    confirmed = {method: finding for group in reversed(groups) for method, finding in group.confirmed.items()}
+        is_complete = all(group.is_complete for group in groups)
+        log_folder = _save_logs(Path(folder), adapter) if has_any_finding or not is_complete else ""
+    confirmed = _merge_confirmed_findings(groups)
     dismissed = {method: finding for group in reversed(groups) for method, finding in group.dismissed.items()}
     notes = [note for result in all_results for note in result.collector.notes]
     notes += [note for group in groups for note in group.notes]
@@ -127,18 +132,33 @@ def run_adapter_check(
         notes.append(f"this happened once, and not again: {dismissed[method].message}. See {log_folder}")
     steps_run = {description for result in all_results for description in result.steps_run}
     return AdapterCheckResult(
-        findings=[finding for finding in confirmed.values() if not finding.store_explanation],
+        findings=[finding for finding in confirmed.values() if not finding.is_warning],
         notes=list(dict.fromkeys(notes)),
         steps_run=[step.description for step in steps if step.description in steps_run],
         command=next(filter(None, (result.command for result in all_results)), []),
         seconds=round(time.monotonic() - started_at, 1),
-        warnings=[finding for finding in confirmed.values() if finding.store_explanation],
-        log_folder=log_folder if confirmed else "",
+        warnings=[finding for finding in confirmed.values() if finding.is_warning],
+        log_folder=log_folder if confirmed or not is_complete else "",
         failover_seconds=next(filter(None, (result.collector.failover_seconds for result in all_results)), 0.0),
         nodes=node_count,
         settings=adapter.choice.options,
-        is_complete=all(group.is_complete for group in groups),
+        is_complete=is_complete,
     )
+
+
+def _merge_confirmed_findings(groups: Sequence[StepGroupResult]) -> dict[str, AdapterFinding]:
+    """Returns one finding for each method that has a confirmed finding in any group.
+
+    A definite mistake is preferred to a warning, because only a mistake keeps a wrong adapter from accusing the store.
+    Otherwise the first group is preferred, whose nodes suffered no faults.
+    """
+    merged: dict[str, AdapterFinding] = {}
+    for group in groups:
+        for method, finding in group.confirmed.items():
+            earlier = merged.get(method)
+            if earlier is None or (earlier.is_warning and not finding.is_warning):
+                merged[method] = finding
+    return merged
 
 
 def _run_step_groups(

@@ -110,7 +110,7 @@ def _record_aborted_step(
 ) -> None:
     """Records the error that aborted a check step as a problem of the adapter.
 
-    The problem is only a warning if the store may have caused the error.
+    The problem is only a warning if the store may have caused the error. An exit that the adapter allows is only noted.
     """
     if isinstance(error, NoResponseError):
         is_adapter_bug = ADAPTER_BUG_ERRORS.match(str(error)) or fixture.sends_no_request(error.method, error.value)
@@ -118,7 +118,9 @@ def _record_aborted_step(
         problem = f"gets no response although there is no fault: {error}"
         collector.add_finding(error.method, problem, "Fix this method first", store_explanation)
     elif isinstance(error, NodeCrashedError):
-        if not fixture.capabilities.fails_fast:
+        if fixture.capabilities.fails_fast:
+            collector.notes.append(f"a node's exit, which `fails_fast` allows, interrupted the check: {error}")
+        else:
             problem = f"starts nodes that do not keep running: {error}"
             collector.add_finding("command", problem, "See the logs of the nodes", "the store has crashed")
     else:

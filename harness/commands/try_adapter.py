@@ -27,8 +27,8 @@ the adapter reported with what really happened. `run --system` makes the same ch
 version of an adapter.
 
 `wrong` marks a result that only a bug in the adapter can explain. `run` rejects such an adapter, unless you pass
---skip-adapter-check. `unclear` marks a result that a broken store could explain too. `run` then continues, and tests
-the store.
+--skip-adapter-check. `unclear` marks a result that a broken store could explain too, or a check that could not finish.
+`run` then continues, and tests the store.
 
 Exit status: 0 the adapter may be right, 2 usage error, 4 the adapter is wrong or the nodes did not start.
 
@@ -75,12 +75,11 @@ def run_cli_command(
         raise
     if not result.is_complete:
         log_message(NODE_COUNT_HINT)
-    has_passed = not result.findings and not result.warnings
     if json:
-        print_json({"right": has_passed, "system": adapter.describe_system(), "trial": result})
+        print_json({"right": result.has_passed, "system": adapter.describe_system(), "trial": result})
     else:
         _print_adapter_check_details(result)
-        if has_passed:
+        if result.has_passed:
             name = f"{adapter.name} ({adapter.capabilities.name})"
             checks = format_count(len(result.steps_run), "check")
             make_stdout_console().print(f"[green]right[/]    {escape(name)} passed {checks} in {result.seconds:g} s")
@@ -95,6 +94,8 @@ def _print_adapter_check_details(result: AdapterCheckResult) -> None:
         console.print(f"[red]wrong[/]    {escape(finding.message)}")
     for warning in result.warnings:
         console.print(f"[yellow]unclear[/]  {escape(warning.message)}")
+    if not result.is_complete and not result.findings and not result.warnings:
+        console.print("[yellow]unclear[/]  the check could not finish, so it may have missed a mistake")
     for note in result.notes:
         console.print(f"[yellow]note[/]     {escape(note)}")
     if result.failover_seconds:

@@ -133,6 +133,28 @@ def test_repeated_steps_do_not_turn_a_confirmed_mistake_into_a_warning(adapter: 
     assert ([finding.method for finding in result.findings], result.warnings) == (["read"], [])
 
 
+@pytest.mark.parametrize("explanations", [(None, "the store is stale"), ("the store is stale", None)])
+def test_a_warning_on_one_cluster_does_not_hide_a_mistake_on_the_other(adapter, explanations) -> None:
+    check, disruptive_check = (make_failing_check(2, explanation) for explanation in explanations)
+    result = run_on_idle_cluster(adapter, check, disruptive_check=disruptive_check)
+    assert ([finding.method for finding in result.findings], result.warnings) == (["read"], [])
+
+
+def test_an_internal_error_on_one_cluster_cancels_the_steps_on_the_other(adapter: PreparedAdapter) -> None:
+    cancellations = []
+
+    def await_cancellation(fixture: Any, _collector: object) -> None:
+        cancellations.append(fixture._cancelled.wait(timeout=120))
+        fixture.poll_cluster(9)
+
+    def raise_internal_error(_fixture: object, _collector: object) -> None:
+        raise ZeroDivisionError
+
+    with pytest.raises(ZeroDivisionError):
+        run_on_idle_cluster(adapter, await_cancellation, disruptive_check=raise_internal_error)
+    assert cancellations == [True]
+
+
 def test_a_dismissed_finding_does_not_confirm_a_later_one(adapter: PreparedAdapter) -> None:
     result = run_on_idle_cluster(adapter, make_failing_check(1), make_check_that_needs("read", make_failing_check(1)))
     assert (result.findings, result.warnings) == ([], [])
@@ -146,6 +168,8 @@ def test_the_check_is_incomplete_if_each_round_has_a_new_finding(adapter: Prepar
 
     result = run_on_idle_cluster(adapter, fail_in_a_new_way)
     assert (result.findings, result.is_complete) == ([], False)
+    assert not result.has_passed
+    assert list(Path(result.log_folder).rglob("stderr.log"))
     assert any(note.startswith("the check is incomplete") for note in result.notes)
 
 

@@ -314,6 +314,52 @@ def test_try_checks_an_adapter_in_containers(splitbrain: RunCli) -> None:
     assert (process.returncode, output["right"], "image" in output["system"]) == (0, True, True)
 
 
+EXITS_AT_FIRST_REQUEST = """
+import socket
+import sys
+
+from splitbrain.systems import System
+
+SERVER = '''
+import socket, sys
+listener = socket.create_server((sys.argv[1], 8000))
+while not listener.accept()[0].recv(1):
+    pass
+sys.exit("giving up")
+'''
+
+class ExitsAtFirstRequest(System):
+    port = 8000
+    fails_fast = True
+
+    def command(self, node, nodes):
+        return [sys.executable, "-c", SERVER, node.host]
+
+    def read(self, node, key):
+        with socket.create_connection((node.host, node.port)) as connection:
+            connection.sendall(b"?")
+            connection.recv(1)
+        raise ConnectionError("the node closed the connection")
+
+    def write(self, node, key, value):
+        self.read(node, key)
+"""
+
+
+@pytest.mark.slow
+def test_try_does_not_pass_an_adapter_whose_check_could_not_finish(splitbrain: RunCli, tmp_path: Path) -> None:
+    (tmp_path / "exits.py").write_text(EXITS_AT_FIRST_REQUEST)
+    process = splitbrain("try", "exits.py", "--nodes", "1", cwd=tmp_path)
+    assert process.returncode == 0
+    assert process.stdout.startswith("unclear  the check could not finish")
+    assert "giving up" in " ".join(process.stdout.split())
+    assert "\nright" not in process.stdout
+
+    output = json.loads(splitbrain("try", "exits.py", "--nodes", "1", "--json", cwd=tmp_path).stdout)
+    assert output["right"] is False
+    assert list(Path(output["trial"]["logs"]).rglob("*.log"))
+
+
 def test_try_refuses_an_impossible_number_of_nodes(splitbrain: RunCli) -> None:
     process = splitbrain("try", "splitbrain", "--nodes", "0")
     assert process.returncode == 2
