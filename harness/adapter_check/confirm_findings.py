@@ -28,7 +28,7 @@ class StepGroupResult(msgspec.Struct):
     confirmed: dict[str, AdapterFinding] = {}
     """The findings that occurred in two rounds, by the name of their method."""
     dismissed: dict[str, AdapterFinding] = {}
-    """The findings that did not occur again when their steps were repeated, by the name of their method."""
+    """The findings that occurred in only one round, by the name of their method."""
     notes: list[str] = []
     is_complete: bool = True
 
@@ -51,7 +51,7 @@ def run_until_confirmed(
     """
     group = StepGroupResult()
     pending_steps = steps
-    suspected: dict[str, AdapterFinding] = {}
+    suspected: dict[tuple[str, bool], AdapterFinding] = {}
     findings_to_skip: list[AdapterFinding] = []
     partly_run_steps: list[CheckStep] = []
     for round_number in range(MAX_ROUNDS):
@@ -62,16 +62,21 @@ def run_until_confirmed(
         partly_run_steps += result.partly_run_steps
         has_new_finding = False
         for finding in result.collector.findings:
-            if suspected.pop(finding.method, None):
+            if finding.method in group.confirmed:
+                continue
+            # A warning and a definite mistake in the same method do not confirm each other.
+            key = (finding.method, finding.is_warning)
+            if suspected.pop(key, None):
                 group.confirmed[finding.method] = finding
-            elif finding.method not in group.confirmed:
-                suspected[finding.method] = finding
+            else:
+                suspected[key] = finding
                 has_new_finding = True
         if has_new_finding:
+            # Leave `findings_to_skip` unchanged: the step that had the new finding may need a method that is wrong too.
             pending_steps = result.steps_to_repeat
         else:
             group.is_complete &= result.is_complete
-            group.dismissed |= suspected
+            group.dismissed |= {finding.method: finding for finding in suspected.values()}
             # The steps after a dismissed finding skipped its method for no reason, so they have to run again.
             pending_steps = [step for step in steps if step in partly_run_steps] if suspected else []
             findings_to_skip = list(group.confirmed.values())

@@ -46,7 +46,7 @@ class CacheScope(Enum):
 
 
 class CacheEntry(msgspec.Struct, frozen=True):
-    """A cached result of the adapter check. A result is cached only if the adapter passed, possibly with warnings."""
+    """A cached result of the adapter check. A result with a definite mistake is never cached."""
 
     result: AdapterCheckResult = msgspec.field(name="trial")
     program_digests: dict[str, str] = msgspec.field(name="programs")
@@ -65,13 +65,13 @@ def check_adapter_unless_cached(
     for scope in CacheScope:
         if cached := _read_cache_entry(_cache_file_path(adapter, node_count, scope)):
             result = _add_settings_to_warnings(cached, adapter.choice.options)
-            notes = []
+            notes = [] if result.is_complete else result.notes
             break
     else:
         result = check_adapter_and_cache_result(adapter, open_cluster, print_message, node_count)
         notes = result.notes
-    for warning in result.warnings:
-        print_message(warning.message)
+    for message in result.warning_messages:
+        print_message(message)
     for note in notes:
         print_message(note)
     return result

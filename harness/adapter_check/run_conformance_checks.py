@@ -41,6 +41,7 @@ from splitbrain.harness.util.text import format_count
 # a test run, it starts as many nodes as that run will.
 DEFAULT_NODE_COUNT = 3
 MAX_SAVED_FILE_BYTES = 1 << 20
+INCOMPLETE_CHECK_WARNING = "the adapter check could not finish, so it may have missed a mistake"
 
 
 class ClusterOpener(Protocol):
@@ -82,8 +83,15 @@ class AdapterCheckResult(msgspec.Struct, frozen=True):
 
     @property
     def has_passed(self) -> bool:
-        """Whether all steps ran, and none of them found a problem."""
+        """Whether all steps that this machine supports have run, and none of them found a problem."""
         return self.is_complete and not self.findings and not self.warnings
+
+    @property
+    def warning_messages(self) -> list[str]:
+        """The reasons to doubt an adapter that the check has not refused."""
+        if not self.is_complete and not self.findings and not self.warnings:
+            return [INCOMPLETE_CHECK_WARNING]
+        return [warning.message for warning in self.warnings]
 
     @property
     def metadata(self) -> dict[str, Any]:
@@ -91,7 +99,7 @@ class AdapterCheckResult(msgspec.Struct, frozen=True):
         return {
             "checks": len(self.steps_run),
             "notes": self.notes,
-            "warnings": [warning.message for warning in self.warnings],
+            "warnings": self.warning_messages,
             "seconds": self.seconds,
             "nodes": self.nodes,
             "settings": self.settings,

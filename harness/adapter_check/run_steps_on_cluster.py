@@ -16,6 +16,7 @@ from splitbrain.harness.adapter_check.cluster_test_fixture import (
 )
 from splitbrain.harness.adapter_check.findings import AdapterFinding, FindingCollector
 from splitbrain.harness.adapter_check.step_catalog import CheckStep
+from splitbrain.harness.adapters.detect_adapter_bugs import IGNORED_HTTP_ERROR
 from splitbrain.harness.cluster import ClusterError
 from splitbrain.harness.util.errors import HostError
 from splitbrain.workloads.catalog import WORKLOADS
@@ -27,8 +28,7 @@ FIRST_ELECTION_SECONDS = 10.0
 STEP_RETRY_INTERVAL_SECONDS = 0.3
 # No response of a store can cause these errors, so they are always bugs in the adapter.
 ADAPTER_BUG_ERRORS = re.compile(
-    "(Attribute|Import|ModuleNotFound|Name|NotImplemented|UnboundLocal)Error"
-    "|.* (did not look at|took) an answer with status"
+    f"(Attribute|Import|ModuleNotFound|Name|NotImplemented|UnboundLocal)Error|{IGNORED_HTTP_ERROR}"
 )
 
 
@@ -73,6 +73,7 @@ def run_steps(
             result.steps_to_repeat += steps[index:]
             return result
         except HostError as error:
+            result.steps_run = [description for description in result.steps_run if description != step.description]
             collector.notes.append(f"{step.description} could not be tried: {error}")
         if len(collector.findings) > earlier_finding_count:
             result.steps_to_repeat.append(step)

@@ -46,7 +46,7 @@ from splitbrain.harness.adapters.convert_custom_op_args_and_results import (
     convert_result_to_json,
 )
 from splitbrain.harness.adapters.deprecated_api_aliases import get_member_by_any_alias
-from splitbrain.harness.adapters.detect_adapter_bugs import is_programming_error
+from splitbrain.harness.adapters.detect_adapter_bugs import IGNORED_HTTP_ERROR, is_programming_error
 from splitbrain.harness.adapters.identify_responding_node import (
     UNKNOWN_NODE,
     has_contacted_several_nodes,
@@ -569,7 +569,8 @@ class AdapterClient:
         """Validates the return value of an adapter method, and converts it to an `OperationAttempt` record."""
         group = self._group
         if problem := _find_ignored_http_error(request, result):
-            return OperationAttempt(node_name, error=f"{_describe_method(group.system, request)} {problem}")
+            method = _describe_method(group.system, request)
+            return OperationAttempt(node_name, error=f"{IGNORED_HTTP_ERROR}: {method} {problem}")
         if request.passes_values:
             try:
                 return OperationAttempt(node_name, STATUS_OK, body={"value": convert_result_to_json(result)})
@@ -761,11 +762,11 @@ def _call_operation_method(system: System, request: OperationRequest, connection
 def _find_ignored_http_error(request: OperationRequest, result: Any) -> str | None:
     """Returns a message if the adapter has reported success although the store sent an HTTP error, or else None."""
     if status := get_http_error_ignored_by_adapter():
-        return f"did not look at an answer with status {status}"
+        return f"ignored a response with status {status}"
     if result is None and (request.is_declared_read or _method_name(request) in OPERATIONS_WITH_RESULT):
         status = get_http_error_unread_by_adapter()
         if status and status not in NOT_FOUND_STATUSES:
-            return f"took an answer with status {status} for a value"
+            return f"mistook a response with status {status} for a value"
     return None
 
 

@@ -26,6 +26,8 @@ PROGRAMMING_ERRORS = (
     TypeError,
     ZeroDivisionError,
 )
+# An operation's error starts with this code if the adapter reported success although the store sent an HTTP error.
+IGNORED_HTTP_ERROR = "ignored-http-error"
 PERSISTENT_COUNT = 5
 # An adapter method's error count is reset once the method succeeds more than this many times in a row.
 MAX_SUCCESSES_BETWEEN = 10

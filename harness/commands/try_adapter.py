@@ -39,7 +39,7 @@ Examples:
 """
 
 EXIT_ADAPTER_WRONG = 4
-NODE_COUNT_HINT = "the check could not finish. If the store needs another number of nodes, pass --nodes"
+NODE_COUNT_HINT = "the check ended early. If the store needs another number of nodes, pass --nodes"
 
 
 def run_cli_command(
@@ -92,10 +92,8 @@ def _print_adapter_check_details(result: AdapterCheckResult) -> None:
     console = make_stdout_console()
     for finding in result.findings:
         console.print(f"[red]wrong[/]    {escape(finding.message)}")
-    for warning in result.warnings:
-        console.print(f"[yellow]unclear[/]  {escape(warning.message)}")
-    if not result.is_complete and not result.findings and not result.warnings:
-        console.print("[yellow]unclear[/]  the check could not finish, so it may have missed a mistake")
+    for message in result.warning_messages:
+        console.print(f"[yellow]unclear[/]  {escape(message)}")
     for note in result.notes:
         console.print(f"[yellow]note[/]     {escape(note)}")
     if result.failover_seconds:

@@ -12,11 +12,16 @@ import pytest
 from splitbrain.harness.adapter_check import outage_checks
 from splitbrain.harness.adapter_check.cluster_test_fixture import NoResponseError
 from splitbrain.harness.adapter_check.findings import FindingCollector
-from splitbrain.harness.adapter_check.run_conformance_checks import AdapterCheckResult, run_adapter_check
+from splitbrain.harness.adapter_check.run_conformance_checks import (
+    INCOMPLETE_CHECK_WARNING,
+    AdapterCheckResult,
+    run_adapter_check,
+)
 from splitbrain.harness.adapter_check.step_catalog import CheckFunction, CheckStep
 from splitbrain.harness.adapters.catalog import PreparedAdapter, prepare_adapter
 from splitbrain.harness.cluster import ClusterError, NodeEvent
 from splitbrain.harness.topology import make_uniform_topology
+from splitbrain.harness.util.errors import HostError
 from splitbrain.harness.util.units import SECOND
 
 ADAPTER = """
@@ -155,6 +160,27 @@ def test_an_internal_error_on_one_cluster_cancels_the_steps_on_the_other(adapter
     assert cancellations == [True]
 
 
+@pytest.mark.parametrize("usual, once", [(None, "the store is stale"), ("the store is stale", None)])
+def test_a_warning_and_a_mistake_do_not_confirm_each_other(adapter, usual, once) -> None:
+    explanations = itertools.chain([usual, once], itertools.repeat(usual))
+
+    def check_read(_fixture: object, collector: FindingCollector) -> None:
+        collector.add_finding("read", "is wrong", "Fix it", next(explanations))
+
+    result = run_on_idle_cluster(adapter, check_read)
+    (finding,) = [*result.findings, *result.warnings]
+    assert finding.is_warning == (usual is not None)
+
+
+def test_a_step_that_this_machine_cannot_run_is_not_counted(adapter: PreparedAdapter) -> None:
+    def need_missing_feature(_fixture: object, _collector: object) -> None:
+        raise HostError("no raw sockets")
+
+    result = run_on_idle_cluster(adapter, need_missing_feature, make_failing_check(0))
+    assert result.steps_run == ["check 1"]
+    assert "check 0 could not be tried: no raw sockets" in result.notes
+
+
 def test_a_dismissed_finding_does_not_confirm_a_later_one(adapter: PreparedAdapter) -> None:
     result = run_on_idle_cluster(adapter, make_failing_check(1), make_check_that_needs("read", make_failing_check(1)))
     assert (result.findings, result.warnings) == ([], [])
@@ -169,6 +195,7 @@ def test_the_check_is_incomplete_if_each_round_has_a_new_finding(adapter: Prepar
     result = run_on_idle_cluster(adapter, fail_in_a_new_way)
     assert (result.findings, result.is_complete) == ([], False)
     assert not result.has_passed
+    assert result.metadata["warnings"] == [INCOMPLETE_CHECK_WARNING]
     assert list(Path(result.log_folder).rglob("stderr.log"))
     assert any(note.startswith("the check is incomplete") for note in result.notes)
 
@@ -220,7 +247,7 @@ def test_a_crash_of_the_store_is_only_a_warning(adapter: PreparedAdapter) -> Non
     "error, is_adapter_bug",
     [
         ("AttributeError: 'Node' object has no attribute 'adress' (my_store.py:6, in connect)", True),
-        ("read() (my_store.py:5) did not look at an answer with status 421", True),
+        ("ignored-http-error: read() (my_store.py:5) ignored a response with status 421", True),
         ("timeout (my_store.py:6, in read)", False),
     ],
 )

@@ -93,7 +93,7 @@ VARIANT_MISTAKES = {
     "swallowed_errors.py:IgnoresWriteErrors": Mistake(
         "write", "returns normally although its client was cut off from every node"
     ),
-    "swallowed_errors.py:IgnoresHttpStatus": Mistake("write", "did not look at an answer with status 421"),
+    "swallowed_errors.py:IgnoresHttpStatus": Mistake("write", "ignored a response with status 421"),
     "false_leaders.py:FirstNodeIsAlwaysLeader": Mistake(
         "is_leader", "reports n1 as the leader, although all nodes were killed"
     ),
@@ -351,7 +351,7 @@ def test_try_does_not_pass_an_adapter_whose_check_could_not_finish(splitbrain: R
     (tmp_path / "exits.py").write_text(EXITS_AT_FIRST_REQUEST)
     process = splitbrain("try", "exits.py", "--nodes", "1", cwd=tmp_path)
     assert process.returncode == 0
-    assert process.stdout.startswith("unclear  the check could not finish")
+    assert process.stdout.startswith("unclear  the adapter check could not finish")
     assert "giving up" in " ".join(process.stdout.split())
     assert "\nright" not in process.stdout
 

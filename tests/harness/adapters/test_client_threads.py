@@ -284,7 +284,7 @@ def test_a_read_of_none_succeeds_only_after_a_not_found_status(
         (completion,) = run_in_sequence(Careless(), [make_request(1, "k", seconds=1)])
         server.shutdown()
     assert (completion.attempts[0].status == 200) is succeeds
-    assert ("took an answer with status 421 for a value" in completion.attempts[0].error) is not succeeds
+    assert ("mistook a response with status 421 for a value" in completion.attempts[0].error) is not succeeds
 
 
 def test_a_failed_connect_in_the_adapters_own_thread_is_indeterminate() -> None:
@@ -320,7 +320,7 @@ def test_an_error_response_that_an_async_method_ignores_is_not_a_success(monkeyp
         server.shutdown()
     (attempt,) = completion.attempts
     assert attempt.status == 0
-    assert "did not look at an answer with status 503" in attempt.error
+    assert "ignored a response with status 503" in attempt.error
 
 
 NODES_ON_SEPARATE_HOSTS = [Node(f"n{number}", number, f"10.0.0.{number}", 8000, Path()) for number in (1, 2, 3)]
