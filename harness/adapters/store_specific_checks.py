@@ -60,9 +60,6 @@ class StoreSpecificChecks:
     # It is not called for a node that a fault has killed.
     classify_exit: Callable[[int | None, Sequence[str]], FailedAssertion | None] = find_assertion_in_output
     extra_checks: frozenset[ExtraCheck] = frozenset()
-    # Whether the harness must adjust the default workloads, faults and timeouts to what the adapter supports. Those
-    # defaults were chosen for the built-in store.
-    needs_plan_fitting: bool = True
     # The harness prints this hint to the user if a newly started cluster elects no leader.
     no_leader_advice: str | None = (
         "check `is_leader` in the adapter; if the store needs longer, raise `time_scale` in its adapter"

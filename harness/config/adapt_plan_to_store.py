@@ -95,7 +95,7 @@ def fit_plan_to_adapter(
             _require_adapter_supports_fault(plan, name, capabilities)
     _require_faults_fit_nodes(plan, expanded_faults, capabilities)
 
-    if has_default_workloads:
+    if use_defaults or workloads != plan.workloads:
         subject = "the workload is" if len(workloads) == 1 else "the workloads are"
         log_message(f"{subject} {join_with_and(workloads)}, by the methods of {plan.system}; --workload names others")
     return msgspec.structs.replace(
@@ -108,7 +108,7 @@ def fit_plan_to_adapter(
         promises=consistency_model,
         operation_timeout_ms=round(plan.operation_timeout_ms * capabilities.client_timeout_seconds),
         attempt_timeout_ms=round(plan.attempt_timeout_ms * capabilities.client_timeout_seconds),
-        time_scale=capabilities.time_scale,
+        time_scale=plan.time_scale * capabilities.time_scale,
         has_leader=capabilities.has_leader,
         varied_options=capabilities.varied_options,
     )

@@ -12,7 +12,7 @@ from typing import Literal
 
 import msgspec
 
-from splitbrain.harness.adapters.catalog import PreparedAdapter, get_store_specific_checks, prepare_adapter
+from splitbrain.harness.adapters.catalog import PreparedAdapter, prepare_adapter
 from splitbrain.harness.analysis.analyze import RunAnalysis, analyze_run
 from splitbrain.harness.analysis.plan_warnings import plan_warnings
 from splitbrain.harness.analysis.run_log import RunLog, create_run_log
@@ -75,10 +75,8 @@ def run_plan(
     plan = validate_plan(plan)
     if needs_subprocess_for_git_revision(plan):
         return run_plan_with_git_revision(plan, command)
-    adapter = None
-    if get_store_specific_checks(plan.system).needs_plan_fitting:
-        adapter = _prepare_plan_adapter(plan, default_simulator_parameters(plan), progress, is_new_run=True)
-        plan = fit_plan_to_adapter(plan, adapter.capabilities, progress.print_message)
+    adapter = _prepare_plan_adapter(plan, default_simulator_parameters(plan), progress, is_new_run=True)
+    plan = fit_plan_to_adapter(plan, adapter.capabilities, progress.print_message)
     search_history = None
     if use_search_memory and uses_search_history(plan):
         search_history = tried_fault_counts_file.load_tried_fault_counts(plan)

@@ -31,6 +31,11 @@ class Splitbrain(System):
         return build_node_launch_settings(self.build or "current", self.settings)
 
     @property
+    def workloads(self) -> Sequence[str]:  # type: ignore[override]
+        # Recorded seeds depend on this default. A subclass gets the workloads that fit its methods, like any adapter.
+        return ("register", "append") if type(self) is Splitbrain else ()
+
+    @property
     def environment(self) -> Mapping[str, str]:  # type: ignore[override]
         return dict(self.settings.get("environment", {}))
 

@@ -34,6 +34,5 @@ BUILTIN_HOOKS = StoreSpecificChecks(
     classify_exit=classify_builtin_node_exit,
     extra_checks=frozenset({ExtraCheck.RAFT_DISKS, ExtraCheck.MAJORITY_WRITES}),
     # The default workloads, faults and timeouts were chosen for this store, so they need no adjustment.
-    needs_plan_fitting=False,
     no_leader_advice=None,
 )

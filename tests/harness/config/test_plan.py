@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from splitbrain.harness.adapters.api import System
+from splitbrain.harness.adapters.builtin.adapter import Splitbrain
 from splitbrain.harness.adapters.consistency_levels import parse_consistency_model
 from splitbrain.harness.adapters.loader import AdapterCapabilities, read_capabilities
 from splitbrain.harness.config.adapt_plan_to_store import fit_plan_to_adapter
@@ -208,3 +209,18 @@ def test_chaos_omits_power_cuts_for_a_store_that_does_not_survive_them() -> None
 def test_named_power_cuts_are_kept_for_a_store_that_does_not_survive_them(faults: tuple[str, ...]) -> None:
     plan = fit_plan_to_adapter(Plan(system="store.py", faults=faults), make_capabilities(survives_power_cuts=False))
     assert {"power", "disk"} & allowed_fault_kinds(plan).keys() == {"power"}
+
+
+@pytest.mark.parametrize("cluster", ["sim", "local"])
+@pytest.mark.parametrize("faults", [Plan().faults, ("chaos",), ("compound",), ("power", "members")])
+def test_the_built_in_adapter_leaves_a_plan_unchanged(cluster: str, faults: tuple[str, ...]) -> None:
+    """Seed searches load no adapter. Their seeds must give the same runs as single runs, which do load it."""
+    plan = validate_plan(Plan(cluster=cluster, faults=faults))
+    messages = []
+    assert fit_plan_to_adapter(plan, read_capabilities(Splitbrain()), messages.append) == plan
+    assert messages == []
+
+
+def test_a_subclass_of_the_built_in_adapter_gets_all_workloads_that_fit() -> None:
+    capabilities = read_capabilities(type("Derived", (Splitbrain,), {})())
+    assert {"register", "append", "bank"} <= set(fit_plan_to_adapter(USER_STORE_PLAN, capabilities).workloads)
