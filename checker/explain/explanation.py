@@ -192,7 +192,7 @@ def _explain_worst_object(
         if len(worst_keys) < len(invalid):
             choice = "the worst of them"
         elif len(worst_keys) > _MAX_LOCATED_OBJECTS:
-            choice = f"the one of the {_MAX_LOCATED_OBJECTS} smallest that broke first"
+            choice = f"the first to fail among the {_MAX_LOCATED_OBJECTS} smallest"
         else:
             choice = "the one that broke first"
         verdict.explanation += f" ({len(invalid)} keys are not linearizable; this is {choice}.)"

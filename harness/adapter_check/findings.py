@@ -41,7 +41,7 @@ class AdapterFinding(msgspec.Struct, frozen=True):
             subject += f" ({self.location})"
         advice = self.advice
         if self.is_warning:
-            advice = f"Either {self.store_explanation}, or the adapter is wrong. In that case: {advice}"
+            advice = f"Either {self.store_explanation}, or the adapter is wrong. If it is the adapter: {advice}"
         return f"{subject} {self.problem}. {advice}"
 
 

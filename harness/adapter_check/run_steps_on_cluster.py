@@ -120,10 +120,11 @@ def _record_aborted_step(
         collector.add_finding(error.method, problem, "Fix this method first", store_explanation)
     elif isinstance(error, NodeCrashedError):
         if fixture.capabilities.fails_fast:
-            collector.notes.append(f"a node's exit, which `fails_fast` allows, interrupted the check: {error}")
+            collector.notes.append(f"the check needs running nodes, even if the adapter sets `fails_fast`: {error}")
         else:
             problem = f"starts nodes that do not keep running: {error}"
-            collector.add_finding("command", problem, "See the logs of the nodes", "the store has crashed")
+            advice = "See the logs of the nodes, and set `fails_fast = True` if the store exits by design"
+            collector.add_finding("command", problem, advice, "the store has crashed")
     else:
         message = str(error).removeprefix("the adapter is wrong: ")
         collector.findings.append(AdapterFinding(method="", location="", problem=message, advice=""))

@@ -56,7 +56,7 @@ def write_client_template(language: str, adapter_path: Path) -> WrittenClient:
     template = CLIENT_TEMPLATES[require_known_name("client language", language, CLIENT_TEMPLATES)]
     folder = adapter_path.with_name(f"{adapter_path.stem}_client")
     if folder.exists():
-        raise UsageError(f"{folder} exists already: choose another name")
+        raise UsageError(f"{folder} already exists: choose another name")
     try:
         for file in template.files:
             (folder / file).parent.mkdir(parents=True, exist_ok=True)

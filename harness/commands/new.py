@@ -61,7 +61,7 @@ def run_cli_command(
     server_path = adapter_path.with_name(f"{adapter_path.stem}_server.py")
     for path in (adapter_path, server_path):
         if path.exists():
-            raise UsageError(f"{path} exists already: choose another name")
+            raise UsageError(f"{path} already exists: choose another name")
     adapter_source = _fill_in_adapter_skeleton(adapter_path, server_path)
     written_client = write_client_template(client, adapter_path) if client is not None else None
     if written_client:
@@ -78,7 +78,7 @@ def run_cli_command(
         print_plain(f"{written_client.main_file} is the client: it sends them operations.")
     else:
         print_plain(f"{adapter_path} is the adapter: it starts the nodes of a store, and sends them operations.")
-    print_plain(f"{server_path} is a small store to begin with. It has a stale read to be found. Type:")
+    print_plain(f"{server_path} is a small store to begin with. To find its stale-read bug, run:")
     try_command = [PROGRAM, "try", str(adapter_path)]
     run_command = [PROGRAM, "run", "--system", str(adapter_path), "--nodes", "3", "--faults", "partition"]
     print_plain(f"  {shlex.join(try_command)}")

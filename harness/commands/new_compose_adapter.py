@@ -69,7 +69,7 @@ def write_compose_adapter(compose_files: Sequence[Path], adapter_path: Path, cli
     project cannot be read.
     """
     if adapter_path.exists():
-        raise UsageError(f"{adapter_path} exists already: choose another name")
+        raise UsageError(f"{adapter_path} already exists: choose another name")
     skeleton = _describe_compose_project(compose_files, adapter_path)
     client_file, client_source, client_names = adapter_path, PYTHON_CLIENT, ["NotDone", "http_request"]
     if client_language is not None:

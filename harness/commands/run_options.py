@@ -121,7 +121,7 @@ BudgetOption = Annotated[
     str | None,
     typer.Option(
         metavar="DURATION",
-        help="Make runs until the first violation, but start none after this time: 90 (seconds), 10m or 6h.",
+        help="Start new runs until the first violation or this time limit: 90 (seconds), 10m or 6h.",
     ),
 ]
 KeepGoingOption = Annotated[
@@ -133,7 +133,7 @@ KeepGoingOption = Annotated[
 ]
 SituationsOption = Annotated[
     bool,
-    typer.Option("--situations", help="With --cluster sim: list which situations of the protocol the runs reached."),
+    typer.Option("--situations", help="With --cluster sim: print which cases of the Raft protocol the runs covered."),
 ]
 StopAtViolationOption = Annotated[
     bool,

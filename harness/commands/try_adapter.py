@@ -39,7 +39,7 @@ Examples:
 """
 
 EXIT_ADAPTER_WRONG = 4
-NODE_COUNT_HINT = "the check ended early. If the store needs another number of nodes, pass --nodes"
+NODE_COUNT_HINT = "the check ended early. If the store needs a different number of nodes, pass --nodes"
 
 
 def run_cli_command(
@@ -73,7 +73,7 @@ def run_cli_command(
     except ClusterError:
         log_message(NODE_COUNT_HINT)
         raise
-    if not result.is_complete:
+    if not result.is_complete and (result.findings or result.warnings):
         log_message(NODE_COUNT_HINT)
     if json:
         print_json({"right": result.has_passed, "system": adapter.describe_system(), "trial": result})

@@ -97,7 +97,7 @@ def fit_plan_to_adapter(
 
     if use_defaults or workloads != plan.workloads:
         subject = "the workload is" if len(workloads) == 1 else "the workloads are"
-        log_message(f"{subject} {join_with_and(workloads)}, by the methods of {plan.system}; --workload names others")
+        log_message(f"{subject} {join_with_and(workloads)}, to suit {plan.system}; choose others with --workload")
     return msgspec.structs.replace(
         plan,
         workloads=workloads,
@@ -153,7 +153,7 @@ def _choose_default_faults(
             _require_faults_fit_nodes(plan, faults, capabilities)
         except UsageError as error:
             raise UsageError(f"{capabilities.name}.faults is {capabilities.default_faults!r}: {error}") from error
-        log_message(f"the faults are {join_with_and(faults) or 'none'}, as the adapter says; --faults names others")
+        log_message(f"the faults are {join_with_and(faults) or 'none'}, set by the adapter; --faults overrides that")
         return faults
     if not capabilities.durable:
         faults = DEFAULT_FAULTS_FOR_VOLATILE_STORES

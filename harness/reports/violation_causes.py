@@ -316,7 +316,7 @@ def _explain_recent_restart(run: RunFiles, impossible: RecordedOperation, not_be
             reason = f"after it had been down since {downtime.start_ns / SECOND:.3f} s"
             if faults:
                 reason = RESTART_PHRASES.get(faults[0].family, reason)
-            yield f"{node} had started again {_format_delay(response_ns - restart_ns)} before, {reason}."
+            yield f"{node} had restarted {_format_delay(response_ns - restart_ns)} earlier, {reason}."
 
 
 def _explain_deposed_leader(run: RunFiles, impossible: RecordedOperation) -> Iterator[str]:

@@ -304,7 +304,7 @@ def test_new_writes_an_adapter_and_prints_valid_next_commands(tmp_path: Path, sp
     try_command, run_command = result.stdout.splitlines()[-2:]
     assert try_command == f"  {PROGRAM} try my_store.py"
     assert parse_options(*run_command.split()[1:])["system"] == "my_store.py"
-    assert "exists already" in splitbrain("new", "system", "my_store", cwd=tmp_path).stderr
+    assert "already exists" in splitbrain("new", "system", "my_store", cwd=tmp_path).stderr
 
 
 @pytest.mark.parametrize("options", [[], ["--nodes", "3", "--rate", "20"]])

@@ -46,7 +46,7 @@ def test_partition_is_not_named_if_the_node_may_have_reached_its_peers(
 
 def test_stale_read_after_restart_names_the_restart_and_its_reason(tmp_path: Path) -> None:
     causes = explain_causes_of(tmp_path, STALE_READ_AT_N1, faults=[("power", "power", {"nodes": ["n1"]}, 1.5, 2.8)])
-    assert causes == ["n1 had started again 0.31 s before, after a power cut."]
+    assert causes == ["n1 had restarted 0.31 s earlier, after a power cut."]
 
 
 def test_write_lost_behind_a_partition_names_the_partition_and_the_new_leader(tmp_path: Path) -> None:

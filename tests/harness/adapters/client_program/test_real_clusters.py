@@ -43,7 +43,7 @@ def find_run_folder(out: Path) -> Path:
 def test_new_keeps_an_existing_client_and_rejects_an_unknown_language(splitbrain: RunCli, tmp_path: Path) -> None:
     assert "go" in splitbrain("new", "system", "store", "--client", "golang", cwd=tmp_path).stderr
     (tmp_path / "store_client").mkdir()
-    assert "store_client exists already" in splitbrain("new", "system", "store", "--client", "go", cwd=tmp_path).stderr
+    assert "store_client already exists" in splitbrain("new", "system", "store", "--client", "go", cwd=tmp_path).stderr
     assert [path.name for path in tmp_path.rglob("*")] == ["store_client"]
 
 
